@@ -1,16 +1,14 @@
-//! Each run of a standalone container has a network namespace of its own.
+//! The engine restarts a standalone container, and we replace its network namespace when that is needed.
 
 use super::{add_manager, add_node, expect_error, expect_nothing_left};
 use crate::machine::{Machine, Site};
 
-// The first two hold only if the daemon reacts within the engine's back-off, which begins at 100 ms.
 with_each_engine!(
-    each_run_has_a_new_namespace(alone),
-    restart_policies_count_and_back_off(alone),
-    a_restart_that_the_engine_has_begun_is_completed
+    a_restart_and_a_crash_loop_get_a_new_namespace,
+    the_engine_counts_restarts
 );
 
-fn each_run_has_a_new_namespace(layer: &str) {
+fn a_restart_and_a_crash_loop_get_a_new_namespace(layer: &str) {
     let site = Site::new();
     let manager = add_manager(&site, layer);
     let worker = add_node(&site, "worker", layer);
@@ -54,21 +52,13 @@ fn each_run_has_a_new_namespace(layer: &str) {
     let identity =
         "docker inspect -f '{{.NetworkSettings.Networks.app.IPAddress}}' web; docker port web";
     let before = worker.sh(identity);
-    for (command, log, restarts) in [
-        (
-            "kill -USR1 $(docker inspect -f '{{.State.Pid}}' web)",
-            "started started",
-            "1",
-        ),
-        (
-            "docker restart -t 9 web",
-            "started started stopped started",
-            "0",
-        ),
+    let crash = "kill -USR1 $(docker inspect -f '{{.State.Pid}}' web)";
+    for (command, log) in [
+        (crash, "started started"),
+        ("docker restart -t 9 web", "started started stopped started"),
     ] {
         worker.sh(command);
-        worker.expect_output("xargs < shared/web", log);
-        worker.expect_output("docker inspect -f '{{.RestartCount}}' web", restarts);
+        worker.expect_output("grep -v broken shared/web | xargs", log);
         assert_eq!(worker.sh(identity), before);
         manager.eventually("docker exec peer wget -qO- web");
     }
@@ -86,16 +76,16 @@ fn each_run_has_a_new_namespace(layer: &str) {
     expect_error(&worker, "docker network inspect missing", "not found");
 }
 
-fn restart_policies_count_and_back_off(layer: &str) {
-    let node = add_manager(&Site::new(), layer);
-    let run = |name: &str, policy: &str| {
+fn the_engine_counts_restarts(layer: &str) {
+    let mut node = add_manager(&Site::new(), layer);
+    let run = |name: &str, policy: &str, program: &str| {
         node.sh(&format!(
             "docker run -d --name {name} --restart {policy} --network app -v /root:/shared \
-             busybox sh -c 'echo >> /shared/{name}; sleep 0.3; exit 7'"
+             busybox sh -c 'echo >> /shared/{name}; {program}'"
         ));
     };
 
-    run("limited", "on-failure:2");
+    run("limited", "on-failure:2", "sleep 0.3; exit 7");
     for runs in ["3", "6"] {
         node.expect_output("wc -l < limited", runs);
         expect_state(&node, "limited", "exited 7 2");
@@ -103,70 +93,54 @@ fn restart_policies_count_and_back_off(layer: &str) {
             "test $(wc -l < limited) = {runs}; docker start limited"
         ));
     }
+    node.sh("docker rm -f limited");
 
-    // The seventh restart waits for 6.4 s, during which the engine lists the container as exited.
-    run("looping", "always");
-    expect_state(&node, "looping", "restarting 7 7");
-    node.sh(
-        "docker ps --format '{{.Names}} {{.Status}}' | grep '^looping Restarting'
-         test $(docker ps -q --filter status=restarting | wc -l) = 1
-         docker container prune -f",
-    );
-    expect_error(&node, "docker rm looping", "restarting");
+    // This one fails twice, as if it had to wait for its database.
+    let program = "test $(wc -l < /shared/late) -gt 2 || exit 7; trap exit TERM; sleep 999 & wait";
+    run("late", "on-failure:2", program);
+    expect_state(&node, "late", "running 0 2");
 
-    node.sh("docker kill looping");
-    let state = "docker inspect -f '{{.State.Status}}' looping";
-    assert_eq!(node.sh(state), "exited");
+    if layer == "docker" {
+        run("looping", "always", "exit 7");
+        waits_for_its_restart(&node, "looping");
 
-    node.sh("docker rm looping");
-    expect_nothing_left(&node);
-}
-
-/// On a busy host, the engine may begin a restart before it hears that the pause container has ended.
-fn a_restart_that_the_engine_has_begun_is_completed(layer: &str) {
-    let node = add_manager(&Site::new(), layer);
-    let inspect = |name: &str, field: &str| {
-        let engine = node.engine_command();
-        node.sh(&format!("{engine} inspect -f '{{{{{field}}}}}' {name}"))
-    };
-
-    for policy in ["on-failure:3", "unless-stopped"] {
-        node.sh(&format!(
-            "docker run -d --name db --restart {policy} --network app busybox sleep 999"
-        ));
-        let program = inspect("db", ".State.Pid");
-        let mode = inspect("db", ".HostConfig.NetworkMode");
-        let pause = inspect(mode.trim_start_matches("container:"), ".State.Pid");
-
-        // The parent of the pause process is the monitor that tells the engine about its exit.
-        let monitor = node.sh(&format!(
-            "awk '/^PPid/ {{ print $2 }}' /proc/{pause}/status"
-        ));
-        node.sh(&format!(
-            "kill -STOP {monitor}; kill -KILL {program}; sleep 3; kill -CONT {monitor}"
-        ));
-
-        node.eventually("docker exec db ip -o address | grep 10.7.0.");
-        node.sh("docker rm -f db");
+        node.sh("rm late");
+        node.reboot();
+        node.start_engine();
+        node.start_daemon();
+        node.expect_output("wc -l < late", "3");
+        expect_state(&node, "late", "running 0 2");
+    } else {
+        node.sh("podman restart late");
+        expect_state(&node, "late", "running 0 0");
     }
+
+    node.eventually("docker exec late ip -o address | grep 10.7.0.");
+    node.sh("docker rm -f late");
     expect_nothing_left(&node);
 }
 
-#[test(slow, root)]
-fn one_crash_does_not_make_a_container_unhealthy() {
-    let node = add_manager(&Site::new(), "docker");
-    node.sh("docker run -d --name db --restart always --network app --health-cmd true busybox sleep 999");
+/// Checks a container in a crash loop at Docker's own socket, and removes it.
+fn waits_for_its_restart(node: &Machine, name: &str) {
+    // The seventh restart waits for 6.4 s.
+    expect_state(node, name, "restarting 7 7");
+    let engine = node.engine_command();
+    node.sh(&format!("{engine} container prune -f"));
+    expect_error(node, &format!("docker rm {name}"), "restarting");
+    node.eventually(&format!("! docker exec late nslookup -type=a {name}"));
 
-    // Compose polls like this for a dependency, and gives up on one that is unhealthy.
-    node.sh("kill -KILL $(docker inspect -f '{{.State.Pid}}' db)
-         format='{{.State.Status}} {{.RestartCount}} {{.State.Health.Status}}'
-         timeout 30 sh -c \"until docker inspect -f '$format' db | tee -a seen | grep 'running 1'; do :; done\"
-         ! grep unhealthy seen");
+    node.sh(&format!("{engine} stop {name}"));
+    node.consistently(&format!(
+        "docker inspect -f '{{{{.State.Status}}}}' {name} | grep exited"
+    ));
+    node.sh(&format!("docker rm {name}"));
 }
 
-/// Waits for a container's status, exit code and restart count.
+/// Waits until both sockets report this status, exit code and restart count.
 #[track_caller]
 fn expect_state(node: &Machine, name: &str, expected: &str) {
     let format = "{{.State.Status}} {{.State.ExitCode}} {{.RestartCount}}";
-    node.expect_output(&format!("docker inspect -f '{format}' {name}"), expected);
+    for client in ["docker", node.engine_command()] {
+        node.expect_output(&format!("{client} inspect -f '{format}' {name}"), expected);
+    }
 }

@@ -35,18 +35,6 @@ pub(crate) struct Record {
     pub(crate) requested_after: String,
     /// The run after which the user has stopped the container.
     pub(crate) stopped_after: Option<String>,
-    pub(crate) restarts: Restarts,
-}
-
-/// How often the restart policy has applied since the user last started the container. The engine cannot keep
-/// count, because it begins again whenever we start the container on its behalf.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Restarts {
-    /// The last run whose end has been counted.
-    pub(crate) after: String,
-    pub(crate) count: u32,
-    /// The restarts since the last long run, each of which has doubled the back-off.
-    pub(crate) in_a_row: u32,
 }
 
 /// A client's request that concerns a container's network.
@@ -136,8 +124,14 @@ impl Endpoint {
         for (is_set, flag) in [
             (!settings.links.is_empty(), "--link"),
             (!fixed.link_local_ips.is_empty(), "--link-local-ip"),
-            (!settings.driver_opts.is_empty(), "--driver-opt"),
-            (settings.gw_priority != 0, "--gw-priority"),
+            (
+                !settings.driver_opts.is_empty(),
+                "--driver-opt (interface_name or driver_opts in Compose)",
+            ),
+            (
+                settings.gw_priority != 0,
+                "--gw-priority (gw_priority in Compose)",
+            ),
         ] {
             if is_set {
                 return Err(unsupported(flag, &network));

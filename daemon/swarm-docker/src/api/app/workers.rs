@@ -44,8 +44,6 @@ pub(crate) struct Status {
     pub(crate) exposed_ports: BTreeSet<String>,
     /// Whether the worker would release an address or a port if the container were not running.
     pub(crate) can_release: bool,
-    /// Whether the container is waiting for its restart policy's back-off, although the engine lists it as exited.
-    pub(crate) is_restarting: bool,
     /// Texts that change with the container, its pause container and its attachments.
     pub(crate) outlines: [String; 3],
 }
@@ -176,12 +174,6 @@ impl Workers {
 
     pub(crate) fn all(&self) -> Vec<(Record, Option<Status>)> {
         self.select(|_| true)
-    }
-
-    pub(crate) fn has_restarting(&self) -> bool {
-        let entries = self.entries.lock();
-        let mut statuses = entries.values().filter_map(|entry| entry.status.as_ref());
-        statuses.any(|status| status.is_restarting)
     }
 
     pub(crate) fn unobserved(&self) -> Vec<(Record, Option<Status>)> {

@@ -165,6 +165,20 @@ pub(super) async fn detach(
     Ok(())
 }
 
+/// Decides whether the container's names resolve for the other members of its overlay networks.
+pub(super) async fn set_ready(
+    app: &AppState,
+    record: &Record,
+    is_ready: bool,
+) -> Result<(), ApiError> {
+    for attachment in app.node.attachments() {
+        if attachment.owner == record.container {
+            attachment.set_ready(is_ready).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Hands `resolv.conf` and the published ports back to the engine, which sets them up when it connects a
 /// container that has no pause container. The next [`attach`] takes over what the engine has not.
 pub(super) async fn hand_back(

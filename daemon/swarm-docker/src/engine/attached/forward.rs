@@ -9,7 +9,6 @@ use swarm_api::ContainerDetails;
 use tokio::time::timeout;
 
 use super::resolver_gate::ResolverGate;
-use super::view::is_restarting;
 use super::{status, worker};
 use crate::api::app::AppState;
 use crate::api::app::records::{Record, Request};
@@ -53,20 +52,6 @@ pub(crate) async fn forward(
             Request::Console
         }
 
-        // The engine would refuse, because it does not know that the container is going to be restarted.
-        "kill" if !is_running(details) && is_restarting(app, &details.id) && is_sigkill(&http) => {
-            announce_stop(app, record, details).await?;
-
-            // The restart may have been under way already.
-            let details = engine.inspect(&details.id).await?.unwrap_or_default();
-            if !is_running(&details) {
-                return Ok(StatusCode::NO_CONTENT.into_response());
-            }
-            let response = engine.forward(http).await;
-            app.containers.look(&record.key).await;
-            return response;
-        }
-
         // These bypass the worker, so that a slow `stop` does not block a `kill`. An empty action is a request
         // for the container itself, which is how it is removed.
         "stop" | "kill" | "rename" | "" => {
@@ -107,12 +92,6 @@ async fn stop_and_start(
     let request = Request::StopAndStart;
     app.containers.request(&record.key, request, stop).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
-}
-
-fn is_sigkill(kill: &HttpRequest) -> bool {
-    let query = kill.uri().query().unwrap_or_default();
-    form_urlencoded::parse(query.as_bytes())
-        .all(|(name, value)| name != "signal" || matches!(&*value, "" | "9" | "KILL" | "SIGKILL"))
 }
 
 /// Keeps a stop from overtaking a start that is under way, whether that is a client's or the restart policy's.

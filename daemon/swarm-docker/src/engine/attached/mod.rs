@@ -22,6 +22,7 @@
 mod aliases;
 mod attachments;
 mod connect;
+mod crash_loop;
 mod create;
 mod default_route;
 mod engine_networks;
@@ -35,8 +36,6 @@ mod ports;
 mod reconcile;
 mod resolv_conf;
 mod resolver_gate;
-mod restarts;
-mod run_end;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -44,14 +43,13 @@ mod view;
 mod watch;
 mod worker;
 
-pub(crate) use self::connect::{change_engine_network, change_network};
+pub(crate) use self::connect::change_network;
 pub(crate) use self::create::{create, has_mount};
 pub(crate) use self::forward::{forward, record_of};
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::ports::check as check_port_bindings;
 pub(crate) use self::status::{catch_up, until_observed};
 pub(crate) use self::view::{
-    hide_own_files, is_restarting, network_addition, replace_pause_containers, restore_request,
-    show_restarts, show_restarts_in_list,
+    hide_own_files, network_addition, replace_pause_containers, restore_request,
 };
 pub(crate) use self::watch::watch;

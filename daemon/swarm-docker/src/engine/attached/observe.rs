@@ -12,7 +12,6 @@ use swarm_state::api_objects;
 
 use super::pause;
 use super::plan::{Container, Namespace, Pause, Phase};
-use super::restarts::Policy;
 use crate::api::app::AppState;
 use crate::api::app::records::Record;
 use crate::api::error::ApiError;
@@ -35,13 +34,11 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// `may_exist` is false as long as the request to create the container has not been sent. `earlier_attempts`
-    /// is the number of restarts that Podman had counted before the last run, if we know it.
+    /// `may_exist` is false as long as the request to create the container has not been sent.
     pub(super) async fn take(
         app: &AppState,
         record: &Record,
         may_exist: bool,
-        earlier_attempts: Option<u32>,
     ) -> Result<Self, ApiError> {
         let Some(engine) = app.engine() else {
             let text = "this node has no container engine; see `docker info`";
@@ -93,10 +90,9 @@ impl Snapshot {
             namespaces,
         };
         if !snapshot.details.id.is_empty() {
-            let mut policy = Policy::of(&snapshot.details).filter(|_| record.has_pause());
-            let phase = snapshot
-                .phase(policy.as_mut(), earlier_attempts, &held.name())
-                .await?;
+            let policy = snapshot.details.host_config.restart_policy.name.as_str();
+            let has_policy = record.has_pause() && !matches!(policy, "" | "no");
+            let phase = snapshot.phase(has_policy, &held.name()).await?;
             snapshot.container = Some(Container {
                 id: snapshot.details.id.clone(),
                 name: snapshot.details.name().to_owned(),
@@ -104,19 +100,14 @@ impl Snapshot {
                 phase,
                 auto_remove: snapshot.details.host_config.auto_remove,
                 stays_stopped: record.has_pause() && stays_stopped(&snapshot.details),
-                policy,
+                has_policy,
+                restart_count: snapshot.details.restart_count.try_into().unwrap_or(0),
             });
         }
         Ok(snapshot)
     }
 
-    /// Also corrects the policy's count, so that a failed restart is one attempt.
-    async fn phase(
-        &self,
-        policy: Option<&mut Policy>,
-        earlier_attempts: Option<u32>,
-        pause_name: &str,
-    ) -> Result<Phase, ApiError> {
+    async fn phase(&self, has_policy: bool, pause_name: &str) -> Result<Phase, ApiError> {
         let own = self
             .namespaces
             .get(&Namespace::Own)
@@ -142,9 +133,9 @@ impl Snapshot {
             return Ok(Phase::Initialized(namespace));
         }
 
-        let Some(policy) = policy.filter(|_| state.has_run()) else {
+        if !has_policy || !state.has_run() {
             return Ok(Phase::Stopped);
-        };
+        }
 
         // Docker keeps the error of its last attempt until the next one, and has nothing but its text to offer.
         if !self.engine.is_podman() {
@@ -157,32 +148,14 @@ impl Snapshot {
 
         let path = format!("/v4.0.0/libpod/containers/{}/json", self.details.id);
         let own: LibpodContainer = self.engine.get(&path).await?;
-
-        // If Podman has not heard of the pause container's end yet, its restart fails only in the OCI runtime. That
-        // leaves no trace except for a higher count, which Podman 4 keeps raising until it hears of it.
-        let mut has_failed_restart = false;
-        if own.state.status == "stopped" {
-            policy.attempts += 1;
-        } else if let Some(earlier) = earlier_attempts
-            && policy.attempts > earlier
-        {
-            has_failed_restart = true;
-            policy.attempts = earlier + 1;
-        }
-
-        let name = &self.details.host_config.restart_policy.name;
-        Ok(podman_phase(
-            &own.state,
-            name,
-            has_failed_restart,
-            self.engine.release(),
-        ))
+        let policy = &self.details.host_config.restart_policy.name;
+        Ok(podman_phase(&own.state, policy, self.engine.release()))
     }
 }
 
 /// Whether an error of the engine says that a container could not join its pause container. The OCI runtime names
 /// the path of the namespace if the pause process has died during the start.
-pub(super) fn blames_pause(error: &str, pause_name: &str) -> bool {
+fn blames_pause(error: &str, pause_name: &str) -> bool {
     [pause_name, "cannot join network", "/ns/net"]
         .iter()
         .any(|text| error.contains(text))
@@ -263,13 +236,7 @@ async fn find_created(
 }
 
 /// The phase of a container that has run and has a restart policy, but was not running a moment ago.
-fn podman_phase(
-    state: &LibpodState,
-    policy: &str,
-    has_failed_restart: bool,
-    release: (u32, u32),
-) -> Phase {
-    let does_policy_apply = policy != "on-failure" || state.exit_code != 0;
+fn podman_phase(state: &LibpodState, policy: &str, release: (u32, u32)) -> Phase {
     let is_wanted = match state.status.as_str() {
         "initialized" | "running" => return Phase::Restarting,
 
@@ -278,8 +245,7 @@ fn podman_phase(
         _ if state.stopped_by_user => false,
 
         // The policy has not been applied yet, and never will be if the pause container has died.
-        "stopped" => does_policy_apply,
-        "created" | "exited" if has_failed_restart => does_policy_apply,
+        "stopped" => policy != "on-failure" || state.exit_code != 0,
 
         // A reboot leaves one of these. Older releases do not say whether the user has stopped the container.
         "created" => policy != "on-failure",

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::restarts::{MIN_BACK_OFF, Policy, back_off};
-use crate::api::app::records::{Record, Request, Restarts};
+use crate::api::app::records::{Record, Request};
 use crate::api::error::ApiError;
 
 /// What exists of a container, according to the engine and the node.
@@ -18,6 +17,9 @@ pub(super) struct Observed {
     /// The engine's networks that the namespace is in, and whether it has the container's name there.
     pub(super) engine_networks: BTreeMap<String, bool>,
     pub(super) attached: Attached,
+    /// Whether its names are withdrawn from the overlay networks' DNS.
+    pub(super) is_withdrawn: bool,
+    pub(super) renewal: Renewal,
     pub(super) is_podman: bool,
 }
 
@@ -31,8 +33,10 @@ pub(super) struct Container {
     pub(super) auto_remove: bool,
     /// Whether it has stopped in a way that its restart policy will never undo, unlike with `always`.
     pub(super) stays_stopped: bool,
-    /// `None` unless it has both a restart policy and a pause container.
-    pub(super) policy: Option<Policy>,
+    /// Whether it has both a restart policy and a pause container.
+    pub(super) has_policy: bool,
+    /// The engine's `RestartCount`.
+    pub(super) restart_count: u32,
 }
 
 impl Container {
@@ -40,30 +44,8 @@ impl Container {
         matches!(self.phase, Phase::Running(_) | Phase::Restarting)
     }
 
-    /// Whether its program has exited, and its restart policy is going to start it again.
-    pub(super) fn is_restarting(&self, record: &Record) -> bool {
-        self.policy.is_some_and(Policy::has_applied)
-            && (self.phase == Phase::Restarting || self.should_resume(record))
-    }
-
     fn should_resume(&self, record: &Record) -> bool {
-        let Some(policy) = self.policy else {
-            return false;
-        };
-
-        // Podman no longer looks blocked once we have initialized the container for its restart.
-        let is_half_resumed =
-            matches!(self.phase, Phase::Initialized(_)) && record.restarts.after == self.run;
-        (self.phase == Phase::Blocked || is_half_resumed)
-            && !self.is_kept_stopped(record)
-            && policy.allows(&policy.count(&record.restarts, &self.run))
-    }
-
-    /// Whether a container that is not to be resumed has stopped for good. Docker keeps the error of a failed
-    /// restart, which would make it look blocked again if its user changed the policy.
-    fn has_stopped_for_good(&self, record: &Record) -> bool {
-        let has_lost_policy = self.policy.is_none() && record.restarts.after == self.run;
-        self.stays_stopped || self.phase == Phase::Blocked || has_lost_policy
+        self.phase == Phase::Blocked && !self.is_kept_stopped(record)
     }
 
     fn is_kept_stopped(&self, record: &Record) -> bool {
@@ -108,6 +90,15 @@ pub(super) enum Attached {
     To(Namespace),
 }
 
+/// Whether a container in a [crash loop](super::crash_loop) has been given a new namespace.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Renewal {
+    /// It is not in a crash loop.
+    NotNeeded,
+    Due,
+    Done,
+}
+
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum Step {
     /// Save the ID that the engine has given to the container.
@@ -115,16 +106,14 @@ pub(super) enum Step {
     /// Note that the user has stopped the container after this run, so that no failed start can make it look
     /// [blocked](Phase::Blocked).
     KeepStopped(String),
-    /// Note that the restart policy has applied once more.
-    CountRestart(Restarts),
+    /// Do what `docker restart` does, although no client has asked for it.
+    Restart,
     /// Make the pending request part of the record.
     Commit,
     /// Drop the pending request. What was done for it is then unwanted, so that later steps remove it.
     Abandon,
     /// Look again later.
     Wait,
-    /// Look again after this time.
-    WaitFor(Duration),
     Perform(Action),
 }
 
@@ -134,14 +123,14 @@ pub(super) enum Action {
     CreatePause,
     StartPause,
     StopPause,
-    /// Stop the pause container in a hurry, before the restart policy can join it again.
-    EndNamespace,
     RemovePause,
     /// Connect the owner of the namespace to one of the engine's networks.
     ConnectEngineNetwork(String),
     DisconnectEngineNetwork(String),
     Attach(Namespace),
     Detach,
+    /// Withdraw the container's names from DNS, or put them back.
+    SetWithdrawn(bool),
     /// Have Podman create the container's namespace.
     Initialize,
     /// Send the client's own request to the engine.
@@ -203,17 +192,6 @@ pub(super) fn next_step(record: &Record, observed: &Observed, pass: &Pass) -> Op
         && record.container.is_empty()
     {
         return Some(Step::Identify(container.id.clone()));
-    }
-
-    // This is a race against Docker's back-off, so it comes before any request.
-    if let Some(container) = &observed.container
-        && container.phase == Phase::Restarting
-        && container.policy.is_some()
-        && observed.pause == Pause::Running
-        && !observed.is_podman
-        && !pass.has_tried(&Action::EndNamespace)
-    {
-        return Some(Step::Perform(Action::EndNamespace));
     }
 
     let plan = Plan {
@@ -448,18 +426,15 @@ impl Plan<'_> {
         if let Phase::Initialized(namespace) = container.phase {
             return self.attach(namespace);
         }
-        let is_stopped = matches!(container.phase, Phase::Stopped | Phase::Blocked);
 
         // Docker cannot create a namespace ahead of the start, and needs the resolver gate instead.
         if !self.record.has_pause() {
+            let is_stopped = matches!(container.phase, Phase::Stopped | Phase::Blocked);
             return (self.observed.is_podman && is_stopped).then_some(Action::Initialize);
         }
 
-        // Each run gets a new namespace, and we only know that of one which this pass has created.
+        // Each start gets a new namespace, and we only know that of one which this pass has created.
         let is_unused = self.pass.outcome(&Action::StartPause) == Outcome::Done;
-
-        // Podman restarts a container at once, so we have to watch its process before the program can exit.
-        let must_be_watched = self.observed.is_podman && is_stopped && container.policy.is_some();
 
         // A pause container that does not start may refer to something that is gone, such as the path of an
         // earlier release. Podman does not let us replace it.
@@ -471,7 +446,6 @@ impl Plan<'_> {
             Pause::Running if is_unused => self
                 .memberships()
                 .chain(self.attach(Namespace::OfPause))
-                .chain(must_be_watched.then_some(Action::Initialize))
                 .next(),
             Pause::Running | Pause::Broken => Some(Action::StopPause),
             Pause::Missing => Some(Action::CreatePause),
@@ -497,26 +471,30 @@ impl Plan<'_> {
         };
 
         match container.phase {
-            Phase::Running(Namespace::OfPause) => {
-                self.first_of(self.memberships().chain(self.attach(Namespace::OfPause)))
-            }
+            Phase::Running(_) if self.should_restart(container) => Some(Step::Restart),
+            Phase::Running(Namespace::OfPause) => self.first_of(
+                self.memberships()
+                    .chain(self.attach(Namespace::OfPause))
+                    .chain(self.set_withdrawn(false)),
+            ),
             Phase::Running(Namespace::Own) => {
                 let is_stray = self.observed.pause == Pause::Running && !is_requested;
                 let pause = is_stray.then_some(Action::StopPause);
-                self.first_of(pause.into_iter().chain(self.attach(Namespace::Own)))
+                self.first_of(
+                    pause
+                        .into_iter()
+                        .chain(self.attach(Namespace::Own))
+                        .chain(self.set_withdrawn(false)),
+                )
             }
-            // No event announces that the engine's attempt has failed.
-            Phase::Restarting => Some(Step::WaitFor(
-                self.pass.unchanged_for.clamp(MIN_BACK_OFF, RESTART_GRACE),
-            )),
+            // No event announces that the engine's attempt has failed, so we keep looking.
+            Phase::Restarting => self.during_back_off(container).or(Some(Step::Wait)),
             _ if is_requested => None,
             _ if container.should_resume(self.record) => {
                 self.resume(container).or(Some(Step::Wait))
             }
             Phase::Blocked | Phase::Stopped | Phase::Initialized(_) => {
-                let step = if container.has_stopped_for_good(self.record)
-                    && !container.is_kept_stopped(self.record)
-                {
+                let step = if container.stays_stopped && !container.is_kept_stopped(self.record) {
                     Step::KeepStopped(container.run.clone())
                 } else {
                     self.release(container)?
@@ -529,32 +507,59 @@ impl Plan<'_> {
         }
     }
 
-    /// Starts a container on the engine's behalf. It stays blocked if that fails, so a later pass tries again.
-    fn resume(&self, container: &Container) -> Option<Step> {
-        let policy = container.policy?;
-        let restarts = policy.count(&self.record.restarts, &container.run);
-        if restarts != self.record.restarts {
-            return Some(Step::CountRestart(restarts));
+    /// Whether a running container needs a new namespace, and cannot get one in any other way.
+    fn should_restart(&self, container: &Container) -> bool {
+        // A client may be about to stop it, and with `--rm`, our own stop would remove it.
+        let is_left_to_us = self.record.request.is_none()
+            && !self.pass.has_client
+            && !self.pass.is_urgent
+            && !container.auto_remove;
+        if !is_left_to_us || !container.has_policy {
+            return false;
         }
 
-        let min_delay = if self.observed.pause == Pause::Running {
-            // An earlier start may still arrive and join it.
-            LATE_REQUEST
-        } else if self.observed.is_podman || !policy.has_applied() {
-            // A user's stop can look like this for a moment.
-            RESTART_GRACE
+        // Docker has ended its back-off just before we stopped the pause container, which has taken the engine's
+        // networks with it.
+        let is_cut_off = container.phase == Phase::Running(Namespace::Own)
+            && self.pass.has_tried(&Action::StopPause);
+        self.observed.renewal == Renewal::Due && (self.observed.is_podman || is_cut_off)
+    }
+
+    /// Keeps a namespace ready for the engine's next attempt, and makes it a new one in a crash loop.
+    fn during_back_off(&self, container: &Container) -> Option<Step> {
+        let Observed { pause, renewal, .. } = *self.observed;
+        if renewal == Renewal::NotNeeded || self.observed.is_podman || !container.has_policy {
+            return self.first_of(self.attach_running(container));
+        }
+
+        // As in Docker, the next attempt should fail rather than run without its networks.
+        if self.pass.has_failed(&Action::Attach(Namespace::OfPause)) {
+            return self.release(container);
+        }
+        if renewal == Renewal::Due || pause != Pause::Running {
+            return self.first_of(self.prepare_start(container));
+        }
+        self.first_of(
+            self.memberships()
+                .chain(self.attach(Namespace::OfPause))
+                .chain(self.set_withdrawn(true)),
+        )
+    }
+
+    /// Starts a container on the engine's behalf. It stays blocked if that fails, so a later pass tries again.
+    fn resume(&self, container: &Container) -> Option<Step> {
+        // If the pause container is running, an earlier start may still arrive and join it.
+        let (delay, has_begun) = if self.observed.pause == Pause::Running {
+            (LATE_REQUEST, self.pass.has_tried(&Action::StartPause))
         } else {
-            Duration::ZERO
+            (RESTART_GRACE, !self.pass.results.is_empty())
         };
-        let delay = back_off(&restarts).max(min_delay);
-        let has_begun = !self.pass.results.is_empty();
         if !has_begun && self.pass.unchanged_for < delay {
-            return Some(Step::WaitFor(delay - self.pass.unchanged_for));
+            return None;
         }
 
         let action = self.prepare_start(container).unwrap_or(Action::Resume);
-        let cannot_start = self.pass.has_failed(&Action::Attach(Namespace::OfPause))
-            || self.pass.outcome(&Action::Initialize) == Outcome::Refused;
+        let cannot_start = self.pass.has_failed(&Action::Attach(Namespace::OfPause));
         match self.pass.outcome(&Action::Resume) {
             Outcome::NotTried if !cannot_start => self.first_of([action]),
             Outcome::NotTried | Outcome::Refused => self.release(container),
@@ -615,6 +620,9 @@ impl Plan<'_> {
         match container.phase {
             _ if !self.needs_us() => self.detach(),
             Phase::Running(namespace) => self.attach(namespace),
+            Phase::Restarting if self.observed.pause == Pause::Running => {
+                self.attach(Namespace::OfPause)
+            }
             Phase::Restarting | Phase::Stopped | Phase::Blocked | Phase::Initialized(_) => None,
         }
     }
@@ -624,6 +632,12 @@ impl Plan<'_> {
         let is_early = self.pass.has_client && self.record.request == Some(Request::Console);
         let is_needed = self.observed.attached != Attached::To(namespace) && !is_early;
         is_needed.then_some(Action::Attach(namespace))
+    }
+
+    fn set_withdrawn(&self, is_withdrawn: bool) -> Option<Action> {
+        let is_needed =
+            self.observed.is_withdrawn != is_withdrawn && !self.record.endpoints.is_empty();
+        is_needed.then_some(Action::SetWithdrawn(is_withdrawn))
     }
 
     fn detach(&self) -> Option<Action> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 
 use super::plan::{Action, Namespace, Observed, Outcome, Pass, Phase, Step, next_step};
-use crate::api::app::records::{Record, Request, Restarts};
+use crate::api::app::records::{Record, Request};
 use crate::api::error::{ApiError, truncated};
 
 /// The engine, the node and the disk. Tests replace them with a model.
@@ -33,8 +33,6 @@ pub(super) enum Next {
     Sleep,
     /// Look again soon, because of this error or because the engine is in the middle of something.
     Retry(Option<ApiError>),
-    /// Look again after this time.
-    WaitFor(Duration),
     /// The record has been removed.
     Exit,
 }
@@ -109,7 +107,6 @@ impl<H: Host> Run<'_, H> {
             tracing::debug!(?step, "reconciling");
             match step {
                 Step::Wait => return Ok(Next::Retry(self.error.clone())),
-                Step::WaitFor(delay) => return Ok(Next::WaitFor(delay)),
                 Step::Perform(action) => self.perform(action).await,
                 Step::Identify(id) => {
                     self.record.container = id;
@@ -119,11 +116,12 @@ impl<H: Host> Run<'_, H> {
                     self.record.stopped_after = Some(run);
                     self.host.save(self.record).await?;
                 }
-                Step::CountRestart(restarts) => {
-                    // What this pass has done so far was for the run that has ended.
-                    self.pass.results.clear();
-                    self.record.restarts = restarts;
-                    self.host.save(self.record).await?;
+                Step::Restart => {
+                    self.accept(Request::StopAndStart).await?;
+                    self.pass = Pass {
+                        has_client: true,
+                        ..Pass::default()
+                    };
                 }
                 Step::Commit => {
                     *self.record = self.record.with_request_applied();
@@ -267,12 +265,10 @@ fn with_request(
             record.stopped_after = Some(container.run.clone());
         }
 
-        // As in Docker, the restart policy begins anew.
-        Request::Start if !is_running => record.restarts = Restarts::default(),
-        Request::Restart | Request::StopAndStart => record.restarts = Restarts::default(),
-
         Request::Create
         | Request::Start
+        | Request::Restart
+        | Request::StopAndStart
         | Request::Stop
         | Request::Console
         | Request::ConnectOverlay(_)

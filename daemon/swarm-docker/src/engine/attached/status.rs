@@ -22,15 +22,13 @@ pub(super) fn publish(
     seen: &Snapshot,
     present: &[AttachmentStatus],
 ) {
-    let container = seen.container.as_ref();
-    let phase = container.map(|container| container.phase);
+    let phase = seen.container.as_ref().map(|container| container.phase);
     let is_in_bridge = seen.pause == Pause::Running && !record.engine_endpoints.is_empty();
     let status = Status {
         name: seen.details.name().to_owned(),
         networks: seen.networks.clone(),
         exposed_ports: ports::exposed(&record.settings(), &seen.details),
         can_release: phase != Some(Phase::Blocked) && (is_in_bridge || !present.is_empty()),
-        is_restarting: container.is_some_and(|container| container.is_restarting(record)),
         outlines: [
             outline_of_details(&seen.details),
             outline_of_details(&seen.pause_details),

@@ -1,19 +1,15 @@
 //! Presents a container as the client requested it, hiding the pause container.
 
 use std::path::Path;
-use std::time::Duration;
 
-use swarm_api::{ContainerDetails, ContainerSummary, EndpointSettings, MountPoint, NetworkView};
+use swarm_api::{ContainerDetails, EndpointSettings, MountPoint, NetworkView};
 use swarm_node::{AttachmentStatus, MacAddr};
 use swarm_state::object::NetworkAttachment;
 
-use super::observe::blames_pause;
-use super::restarts::{Policy, back_off};
 use super::{attachments, engine_networks, pause};
 use crate::api::app::AppState;
-use crate::api::app::records::{Endpoint, Record, Request};
+use crate::api::app::records::{Endpoint, Record};
 use crate::engine::endpoints::{NetworkAddition, endpoint_settings};
-use crate::engine::kind::is_running;
 
 /// The overlay networks and ports of the container with this name.
 pub(crate) fn network_addition(app: &AppState, record: &Record, name: &str) -> NetworkAddition {
@@ -114,62 +110,6 @@ pub(crate) fn restore_request(app: &AppState, record: &Record, container: &mut C
     }
 }
 
-/// Whether we are going to start a container that the engine lists as exited.
-pub(crate) fn is_restarting(app: &AppState, container: &str) -> bool {
-    app.containers.of(container).is_some_and(|record| {
-        let status = app.containers.status(&record.key).unwrap_or_default();
-        status.is_restarting || record.request == Some(Request::StopAndStart)
-    })
-}
-
-/// Shows the restarts that we carry out for the engine as if they were its own.
-pub(crate) fn show_restarts(app: &AppState, record: &Record, container: &mut ContainerDetails) {
-    if !record.has_pause() {
-        return;
-    }
-
-    let policy = Policy::of(container).unwrap_or_default();
-    let restarts = policy.count(&record.restarts, &container.state.started_at);
-    container.restart_count = restarts.count.min(policy.limit.unwrap_or(u32::MAX)).into();
-
-    let is_waiting = !is_running(container) && is_restarting(app, &container.id);
-    let state = &mut container.state;
-    if restarts.count > 0 && blames_pause(&state.error, &pause::of(app, record).name()) {
-        state.error.clear();
-    }
-    show_state(&mut state.status, is_waiting);
-    state.running |= is_waiting;
-    state.restarting |= is_waiting;
-
-    // The engine calls a container unhealthy between its runs, and Compose gives up on a dependency if it sees
-    // that. Our restart takes longer than the engine's, so it would see it far more often.
-    if state.restarting
-        && back_off(&restarts) < BRIEF_BACK_OFF
-        && let Some(health) = &mut state.health
-    {
-        "starting".clone_into(&mut health.status);
-    }
-}
-
-/// Does the same for an entry of the list of containers.
-pub(crate) fn show_restarts_in_list(app: &AppState, container: &mut ContainerSummary) {
-    let has_exited = matches!(container.state.as_str(), "exited" | "stopped");
-    let is_waiting = has_exited && is_restarting(app, &container.id);
-    show_state(&mut container.state, is_waiting);
-    if is_waiting {
-        container.status = container.status.replacen("Exited", "Restarting", 1);
-    }
-}
-
-fn show_state(state: &mut String, is_waiting: bool) {
-    if is_waiting {
-        "restarting".clone_into(state);
-    } else if state == "stopped" {
-        // Podman leaves a container in this state of its own if its restart fails.
-        "exited".clone_into(state);
-    }
-}
-
 /// Builds the `EndpointSettings` for one network. `attachment` is `None` while the container is stopped.
 fn settings(
     name: &str,
@@ -202,6 +142,3 @@ fn settings(
     }
     settings
 }
-
-/// Beyond this, a container has crashed at least five times in a row.
-const BRIEF_BACK_OFF: Duration = Duration::from_secs(1);

@@ -9,10 +9,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
+use super::crash_loop::CrashLoop;
 use super::observe::Snapshot;
-use super::plan::{Action, Container, Namespace, Observed, Pause, Phase};
+use super::plan::{Action, Container, Namespace, Observed, Pause, Phase, Renewal};
 use super::reconcile::{Host, Next, reconcile};
-use super::run_end::{self, RunEnd};
 use super::{attachments, default_route, engine_networks, files, pause, status};
 use crate::api::app::AppState;
 use crate::api::app::records::{Record, Request};
@@ -32,7 +32,7 @@ pub(super) fn start(app: &AppState, record: Record, job: Job) {
         snapshot: None,
         unchanged: None,
         ports: Vec::new(),
-        watched: None,
+        crash_loop: CrashLoop::default(),
         call: None,
         response: None,
     };
@@ -51,18 +51,10 @@ struct Worker {
     /// The ports that the container has had, so that it gets the same ones after a restart, or after it has lost
     /// its attachments.
     ports: Vec<HostPort>,
-    /// The last process that [`watch_process`](Self::watch_process) has seen.
-    watched: Option<Watched>,
+    crash_loop: CrashLoop,
     /// The client's request to the engine, until it is sent.
     call: Option<EngineCall>,
     response: Option<Response>,
-}
-
-#[derive(Clone, Copy)]
-struct Watched {
-    pid: u32,
-    /// The restarts that the engine had counted before this process.
-    attempts: u32,
 }
 
 impl Worker {
@@ -70,11 +62,9 @@ impl Worker {
         // Both are `None` while the container is settled.
         let mut delay = None;
         let mut logged = None;
-        let mut requested_delay = None;
 
         loop {
-            let limit = requested_delay.or(delay).unwrap_or(Duration::MAX);
-            let job = timeout(limit, jobs.recv()).await;
+            let job = timeout(delay.unwrap_or(Duration::MAX), jobs.recv()).await;
             if job.is_err() {
                 delay = delay.map(|delay| MAX_DELAY.min(delay * 2));
             }
@@ -92,10 +82,6 @@ impl Worker {
             self.call = None;
             self.app.containers.publish(&record);
 
-            requested_delay = match report.next {
-                Next::WaitFor(delay) => Some(delay),
-                Next::Sleep | Next::Retry(_) | Next::Exit => None,
-            };
             if let Next::Retry(error) = &report.next {
                 delay.get_or_insert(MIN_DELAY);
                 if let Some(error) = error
@@ -132,10 +118,9 @@ impl Worker {
     /// A pending request gets another look after an error, because its client is owed a definite answer.
     async fn look(&mut self, record: &Record) -> Result<Snapshot, ApiError> {
         let may_exist = record.request.is_some() && self.call.is_none();
-        let earlier_attempts = self.watched.map(|watched| watched.attempts);
         let start = Instant::now();
         loop {
-            let seen = Snapshot::take(&self.app, record, may_exist, earlier_attempts).await;
+            let seen = Snapshot::take(&self.app, record, may_exist).await;
 
             // Time in which the engine does not answer proves nothing, so an error restarts the clock.
             self.unchanged.take_if(|_| seen.is_err());
@@ -144,42 +129,6 @@ impl Worker {
             }
             sleep(MIN_DELAY).await;
         }
-    }
-
-    /// Ends the namespace as soon as a program in Podman exits. Its event would come after the restart.
-    fn watch_process(&mut self, record: &Record, seen: &Snapshot) {
-        let Some(Container {
-            policy: Some(policy),
-            phase: Phase::Initialized(Namespace::OfPause) | Phase::Running(Namespace::OfPause),
-            ..
-        }) = &seen.container
-        else {
-            return;
-        };
-        let pid = seen.details.state.pid;
-        if !seen.engine.is_podman() || self.watched.is_some_and(|watched| watched.pid == pid) {
-            return;
-        }
-        let Some((program, end)) = run_end::open(&seen.details).zip(RunEnd::of(seen)) else {
-            return;
-        };
-
-        self.watched = Some(Watched {
-            pid,
-            attempts: policy.attempts,
-        });
-        let app = self.app.clone();
-        let key = record.key.clone();
-        self.app
-            .tasks
-            .spawn("container process watcher", async move {
-                if run_end::wait_for_exit(program).await.is_ok()
-                    && let Err(error) = end.end_namespace().await
-                {
-                    tracing::debug!(key, error = error.message, "cannot end a namespace");
-                }
-                app.containers.wake(&key);
-            });
     }
 
     async fn forward(&mut self, record: &Record, seen: &Snapshot) -> Result<(), ApiError> {
@@ -192,10 +141,12 @@ impl Worker {
             status::catch_up(app).await;
         }
 
-        let call = self
-            .call
-            .take()
-            .expect("a request is forwarded at most once");
+        let Some(call) = self.call.take() else {
+            // The only request without a client is a restart that the plan has asked for.
+            assert_eq!(record.request, Some(Request::StopAndStart));
+            let stop = format!("/containers/{}/stop", record.container);
+            return seen.engine.call(Method::POST, &stop).await;
+        };
         let response = call.await?;
         if response.status() >= StatusCode::BAD_REQUEST {
             return read_json(response).await;
@@ -211,7 +162,6 @@ impl Host for Worker {
             Some(seen) => seen,
             None => self.look(record).await?,
         };
-        self.watch_process(record, &seen);
 
         let unchanged = self.unchanged.take();
         let (.., since) = *self.unchanged.insert(
@@ -228,13 +178,23 @@ impl Host for Worker {
             self.ports = ports;
         }
 
+        let is_podman = seen.engine.is_podman();
+        let renewal = match &seen.container {
+            Some(container) => self
+                .crash_loop
+                .observe(Instant::now(), container, is_podman),
+            None => Renewal::NotNeeded,
+        };
+
         let record = &record.with_request_applied();
         let observed = Observed {
             container: seen.container.clone(),
             pause: seen.pause,
             engine_networks: engine_networks::observe(record, &seen),
             attached: attachments::observe(&self.app, record, &seen, &present).await,
-            is_podman: seen.engine.is_podman(),
+            is_withdrawn: present.iter().any(|status| !status.is_ready),
+            renewal,
+            is_podman,
         };
         status::publish(&self.app, record, &seen, &present);
         self.snapshot = Some(seen);
@@ -258,14 +218,11 @@ impl Host for Worker {
                 // A container that has just exited may still hold the address or the port.
                 status::catch_up(app).await;
                 files::create_missing(&app.containers.dir_of(record), record).await?;
-                pause::start(app, engine, record).await
+                pause::start(app, engine, record).await?;
+                self.crash_loop.renewed();
+                Ok(())
             }
             Action::StopPause => pause::stop(app, engine, record).await,
-            // Without access to its processes, we could not undo a start that wins the race.
-            Action::EndNamespace => match RunEnd::of(seen) {
-                Some(end) => end.end_namespace().await,
-                None => Ok(()),
-            },
             Action::RemovePause => engine.remove_container(&seen.pause_details.id).await,
             Action::ConnectEngineNetwork(network) => {
                 make_way(app, record, seen).await?;
@@ -289,15 +246,17 @@ impl Host for Worker {
                 result
             }
             Action::Detach => {
-                let container = seen.container.as_ref();
-                if !is_stop_and_start && !container.is_some_and(|found| found.is_restarting(record))
-                {
+                let phase = seen.container.as_ref().map(|container| container.phase);
+                if !is_stop_and_start && phase != Some(Phase::Restarting) {
                     self.ports.clear();
                 }
                 if matches!(seen.pause, Pause::Stopped) {
                     pause::of(app, record).release().await;
                 }
                 attachments::detach(app, record, &seen.details).await
+            }
+            Action::SetWithdrawn(is_withdrawn) => {
+                attachments::set_ready(app, record, !is_withdrawn).await
             }
             Action::Initialize => {
                 status::catch_up(app).await;

@@ -83,9 +83,6 @@ impl<'a> Additions<'a> {
             attached::hide_own_files(self.app, record, mounts.points);
         }
         api_socket::restore(self.app, &mut mounts);
-        if record.is_some() {
-            attached::show_restarts_in_list(self.app, container);
-        }
 
         // Podman has `null` where Docker's clients expect an empty list or map.
         container.rest.reset_forms();
@@ -158,7 +155,6 @@ impl<'a> Additions<'a> {
             self.add_task_settings(task, container);
         } else if let Some(record) = &record {
             attached::restore_request(self.app, record, container);
-            attached::show_restarts(self.app, record, container);
         }
         api_socket::restore(self.app, &mut MountLists::of(container));
 

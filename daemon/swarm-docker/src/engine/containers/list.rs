@@ -17,7 +17,7 @@ use crate::api::extract::Params;
 use crate::api::filters::Filters;
 use crate::engine::kind::{self, is_hidden};
 use crate::engine::lookup::is_default_hostname;
-use crate::engine::{read_json, with_params};
+use crate::engine::{network_lookup, read_json, with_params};
 
 /// `docker ps`.
 pub(crate) async fn list(
@@ -34,25 +34,13 @@ pub(crate) async fn list(
     // As in Docker, `--last` and a status filter imply `--all`.
     let with_ended = params.flag("all") || limit.is_some() || filters.has("status");
 
-    // The engine takes a container for exited while we delay its restart, so we then select by state ourselves.
-    let selects_states = app.containers.has_restarting();
-    let mut own_filters = OWN_FILTERS.to_vec();
-    own_filters.extend(selects_states.then_some("status"));
-
     let mut all: Vec<ContainerSummary> = Vec::new();
     if let Some(engine) = app.engine() {
         // Apply the limit ourselves, after hiding and filtering containers.
         let changes = [
-            (
-                "all",
-                if with_ended || selects_states {
-                    "1"
-                } else {
-                    ""
-                },
-            ),
+            ("all", if with_ended { "1" } else { "" }),
             ("limit", ""),
-            ("filters", &filters.to_json_without(&own_filters)),
+            ("filters", &filters.to_json_without(OWN_FILTERS)),
         ];
         all = read_json(engine.forward(with_params(request, &changes)).await?).await?;
         all.retain(|container| !is_hidden(&app, container));
@@ -69,14 +57,8 @@ pub(crate) async fn list(
         additions.add_to_summary(container);
     }
 
-    if selects_states {
-        all.retain(|container| {
-            let state = container.state.as_str();
-            let is_up = matches!(state, "running" | "paused" | "restarting");
-            (is_up || with_ended) && filters.exact("status", state)
-        });
-    }
-    all.retain(|container| matches_own(&filters, is_task, container));
+    let network_ids = network_ids(&app, &filters).await;
+    all.retain(|container| matches_own(&filters, is_task, &network_ids, container));
     // As in Docker, it is enough for either `expose` or `publish` to match.
     all.retain(|container| ports.is_empty() || ports.iter().any(|port| port.matches(container)));
     all.sort_by_key(|container| Reverse(container.created));
@@ -124,7 +106,23 @@ fn matches_process(filters: &Filters, own: &OwnTask) -> bool {
         && !ENGINE_FILTERS.iter().any(|key| filters.has(key))
 }
 
-fn matches_own(filters: &Filters, is_task: Option<bool>, container: &ContainerSummary) -> bool {
+/// The values of the filter `network` that are not names, and therefore select by ID.
+async fn network_ids<'f>(app: &AppState, filters: &'f Filters) -> Vec<&'f str> {
+    let mut ids = Vec::new();
+    for term in filters.values("network") {
+        if !network_lookup::may_be_name(app, term).await {
+            ids.push(term);
+        }
+    }
+    ids
+}
+
+fn matches_own(
+    filters: &Filters,
+    is_task: Option<bool>,
+    network_ids: &[&str],
+    container: &ContainerSummary,
+) -> bool {
     let status = &container.status;
 
     // The status ends in `(healthy)`, `(unhealthy)` or `(health: starting)`. Check `unhealthy` first, because it also
@@ -140,7 +138,10 @@ fn matches_own(filters: &Filters, is_task: Option<bool>, container: &ContainerSu
                 .network_settings
                 .networks
                 .iter()
-                .any(|(name, endpoint)| name == term || endpoint.network_id.starts_with(term))
+                .any(|(name, endpoint)| {
+                    name == term
+                        || (network_ids.contains(&term) && endpoint.network_id.starts_with(term))
+                })
         })
 }
 
@@ -200,7 +201,7 @@ const OWN_FILTERS: &[&str] = &["expose", "health", "is-task", "network", "publis
 /// Filters that the engine applies to its containers and that we apply to process tasks.
 const COMMON_FILTERS: &[&str] = &["ancestor", "exited", "id", "label", "name", "status"];
 /// Filters that only the engine understands, and that never match a process task.
-const ENGINE_FILTERS: &[&str] = &["before", "isolation", "since", "volume"];
+const ENGINE_FILTERS: &[&str] = &["annotation", "before", "isolation", "since", "volume"];
 
 #[cfg(test)]
 mod tests {

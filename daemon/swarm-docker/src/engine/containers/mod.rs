@@ -60,8 +60,8 @@ pub(crate) async fn request(
             if action == "attach" && params.flag("stream") {
                 check_attach(&details)?;
             }
-            if request.method() == Method::DELETE && !params.flag("force") {
-                check_remove(&app, &details)?;
+            if matches!(action, "start" | "restart") {
+                super::instances::reconnect(&app, &engine, &details).await?;
             }
             forward(&app, &engine, &details, action, request).await
         }
@@ -120,19 +120,6 @@ async fn forward(
             None => engine.forward(request).await,
         },
     }
-}
-
-/// Refuses to remove a container between two runs, which the engine would take for stopped.
-fn check_remove(app: &AppState, details: &ContainerDetails) -> Result<(), ApiError> {
-    if is_running(details) || !attached::is_restarting(app, &details.id) {
-        return Ok(());
-    }
-    let text = format!(
-        "cannot remove container {:?}: container is restarting: stop the container before removing or \
-         force remove",
-        details.name
-    );
-    Err(ApiError::new(StatusCode::CONFLICT, text))
 }
 
 /// Refuses `docker start --attach` of a task, which would wait forever while a new container runs the program.

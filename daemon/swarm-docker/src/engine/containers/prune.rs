@@ -6,6 +6,7 @@ use axum::http::{Method, StatusCode};
 use swarm_api::{ContainerSummary, ContainersPruned};
 
 use crate::api::app::AppState;
+use crate::api::app::records::Request;
 use crate::api::error::ApiError;
 use crate::api::extract::Params;
 use crate::engine::attached;
@@ -57,5 +58,11 @@ fn is_unused(app: &AppState, container: &ContainerSummary) -> bool {
         "created" | "configured" => !is_task(container),
         _ => false,
     };
-    is_stopped && !is_hidden(app, container) && !attached::is_restarting(app, &container.id)
+
+    // `docker restart` leaves it stopped while it gets a new namespace.
+    let request = app
+        .containers
+        .of(&container.id)
+        .and_then(|record| record.request);
+    is_stopped && !is_hidden(app, container) && request != Some(Request::StopAndStart)
 }

@@ -86,28 +86,42 @@ fn a_new_daemon_leaves_settled_containers_alone() {
 }
 
 #[test]
-fn the_limit_of_restarts_holds_across_daemons_until_the_user_starts_the_container() {
+fn a_single_crash_is_left_to_the_engine() {
     for is_podman in [false, true] {
-        let (mut world, _) = prepare("create, start", is_podman, None);
-        world.model.restart_limit = Some(2);
+        let (mut world, last) = prepare("create bridge, start, fail", is_podman, None);
+        operate(&mut world, last);
+        world.settle().unwrap();
 
-        for runs in [3, 6] {
-            operate(&mut world, "start");
-            for _ in 0..5 {
-                world.record.clone_from(&world.saved);
-                operate(&mut world, "fail");
-                world.settle().unwrap();
-            }
-            assert_eq!((world.model.runs, world.model.is_running()), (runs, false));
-
-            // As in Docker, `docker update --restart` does not start it.
-            let mut updated = world.clone();
-            updated.model.restart_limit = None;
-            updated.pass(None, true);
-            updated.settle().unwrap();
-            assert!(!updated.model.is_running());
-        }
+        assert_eq!(world.actions, []);
+        assert_eq!(world.model.runs, 2);
+        assert_eq!(world.model.container.unwrap().restart_count, 1);
     }
+}
+
+#[test]
+fn in_a_crash_loop_docker_restarts_the_container_in_a_new_namespace() {
+    let (mut world, last) = prepare("create bridge, start, fail-again", false, None);
+    operate(&mut world, last);
+    world.pass(None, false);
+    assert!(
+        world.model.is_withdrawn(),
+        "its name resolves during the back-off"
+    );
+
+    world.settle().unwrap();
+    check_state(&world).unwrap();
+    assert_eq!((world.model.runs, world.model.inherited_runs), (2, 0));
+    assert!(!world.actions.contains(&Action::Resume));
+}
+
+#[test]
+fn in_a_crash_loop_we_stop_and_start_a_container_of_podman() {
+    let (mut world, last) = prepare("create bridge, start, fail-again", true, None);
+    operate(&mut world, last);
+    world.settle().unwrap();
+
+    check_state(&world).unwrap();
+    assert_eq!((world.model.runs, world.model.inherited_runs), (3, 1));
 }
 
 #[derive(Default)]
@@ -226,6 +240,7 @@ fn operate(world: &mut World, operation: &str) -> Option<Result<(), ApiError>> {
             world.change(match verb {
                 "reboot" => Change::RestartEngine,
                 "fail" => Change::Fail,
+                "fail-again" => Change::FailAgain,
                 "failed-start" => Change::FailedStart,
                 "rm" => Change::Remove,
                 "rename" => Change::Rename,
@@ -262,8 +277,9 @@ fn trial(world: &mut World, operation: &str) -> Result<(), &'static str> {
     }
 
     let model = &world.model;
-    if faults.is_empty() {
-        ensure(model.inherited_runs == 0, "a run has inherited a namespace")?;
+    if faults.is_empty() && answer.is_some() {
+        let has_inherited = model.inherited_runs > before.inherited_runs;
+        ensure(!has_inherited, "a start has inherited a namespace")?;
     }
 
     let record = world.record.clone().unwrap_or_default();
@@ -299,6 +315,18 @@ fn trial(world: &mut World, operation: &str) -> Result<(), &'static str> {
             )?;
         }
         _ => {}
+    }
+
+    // In a crash loop, the engine may start the program at any moment, and we may restart it once more.
+    if verb == "fail-again" {
+        let has_pause = model.number_of(Namespace::Own) == model.number_of(Namespace::OfPause);
+        let is_only_late = faults
+            .iter()
+            .all(|fault| *fault == Fault::Outside(Change::Retry));
+        return ensure(
+            has_pause || !is_only_late,
+            "it runs without its pause container",
+        );
     }
 
     // A request that arrives after we have given up on it is as unpredictable as someone else's.
@@ -412,7 +440,7 @@ fn overlay(name: &str) -> Endpoint {
 }
 
 /// The last operation of each is disturbed. Without `create`, the container has no pause container.
-const STORIES: [&str; 37] = [
+const STORIES: [&str; 38] = [
     "create",
     "create bridge",
     "create full",
@@ -424,7 +452,8 @@ const STORIES: [&str; 37] = [
     "create, start, stop, restart",
     "create bridge, start, restart in-one-step",
     "create, start, fail",
-    "create bridge, start, fail, fail",
+    "create bridge, start, fail-again",
+    "create, start, fail-again, fail-again",
     "create, start, stop",
     "create, start, stop while-blocked",
     "create, start, stop, start",
@@ -452,12 +481,13 @@ const STORIES: [&str; 37] = [
     "start, connect net, disconnect net",
 ];
 
-const FAULTS: [Fault; 13] = [
+const FAULTS: [Fault; 14] = [
     Fault::Crash,
     Fault::Refuse,
     Fault::LoseAnswer,
     Fault::Delay,
     Fault::Outside(Change::Exit),
+    Fault::Outside(Change::Retry),
     Fault::Outside(Change::Stop),
     Fault::Outside(Change::StopAll),
     Fault::Outside(Change::Remove),

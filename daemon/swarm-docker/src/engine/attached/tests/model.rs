@@ -9,9 +9,8 @@ use axum::http::StatusCode;
 use crate::api::app::records::{Record, Request};
 use crate::api::error::ApiError;
 use crate::engine::attached::plan::{
-    Action, Attached, Container, Namespace, Observed, Pause, Phase,
+    Action, Attached, Container, Namespace, Observed, Pause, Phase, Renewal,
 };
-use crate::engine::attached::restarts::Policy;
 
 /// Namespaces are numbers.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -29,8 +28,8 @@ pub(super) struct Model {
     pub(super) early_runs: u32,
     /// Runs that have begun in the namespace of the previous one.
     pub(super) inherited_runs: u32,
-    /// The `N` of `on-failure:N`.
-    pub(super) restart_limit: Option<u32>,
+    /// Whether a namespace has been replaced since the engine last counted a restart in a crash loop.
+    is_renewed: bool,
     last_namespace: Option<u32>,
     namespaces: u32,
 }
@@ -49,7 +48,7 @@ pub(super) struct Program {
     /// It has exited, and Docker's back-off has not expired yet.
     pub(super) is_restarting: bool,
     /// The engine's `RestartCount`.
-    attempts: u32,
+    pub(super) restart_count: u32,
 }
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -64,6 +63,7 @@ pub(super) struct Network {
     pub(super) overlays: BTreeSet<String>,
     /// The name and the engine's networks for which DNS and the ports are set up, unless they are broken.
     pub(super) set_up_for: Option<(String, Vec<String>)>,
+    pub(super) is_withdrawn: bool,
 }
 
 /// What happens without our daemon.
@@ -71,8 +71,10 @@ pub(super) struct Network {
 pub(super) enum Change {
     /// The program exits, and the policy starts it again before we notice.
     Exit,
-    /// The program exits, and we notice in time.
+    /// The program exits, and we notice during Docker's back-off.
     Fail,
+    /// It does so in a crash loop, in which Docker's back-off leaves us enough time.
+    FailAgain,
     /// Docker's back-off expires.
     Retry,
     Stop,
@@ -115,11 +117,8 @@ impl Model {
                 && self.runs > 0
                 && !program.is_wanted
                 && !program.is_blocked,
-            policy: program.has_pause.then_some(Policy {
-                attempts: program.attempts,
-                limit: self.restart_limit,
-                was_long_run: false,
-            }),
+            has_policy: program.has_pause,
+            restart_count: program.restart_count,
         });
 
         let attached = match &self.network {
@@ -127,8 +126,11 @@ impl Model {
             Some(network) => [Namespace::OfPause, Namespace::Own]
                 .into_iter()
                 .find(|kind| {
-                    self.number_of(*kind)
-                        .is_some_and(|number| *network == self.complete(record, number))
+                    self.number_of(*kind).is_some_and(|number| {
+                        let mut complete = self.complete(record, number);
+                        complete.is_withdrawn = network.is_withdrawn;
+                        *network == complete
+                    })
                 })
                 .map_or(Attached::Partly, Attached::To),
         };
@@ -145,6 +147,14 @@ impl Model {
                 .map(|(network, alias)| (network.clone(), *alias == self.name()))
                 .collect(),
             attached,
+            is_withdrawn: self.is_withdrawn(),
+            renewal: match &self.container {
+                Some(program) if program.restart_count >= CRASH_LOOP && self.is_renewed => {
+                    Renewal::Done
+                }
+                Some(program) if program.restart_count >= CRASH_LOOP => Renewal::Due,
+                Some(_) | None => Renewal::NotNeeded,
+            },
             is_podman: self.is_podman,
         }
     }
@@ -160,6 +170,7 @@ impl Model {
                 .map(|endpoint| endpoint.network.name.clone())
                 .collect(),
             set_up_for: Some((self.name(), joined.collect())),
+            is_withdrawn: false,
         }
     }
 
@@ -194,8 +205,11 @@ impl Model {
                 self.pause = Some(Holder::default());
                 self.joined.insert(initial.to_owned(), name);
             }
-            Action::StartPause => drop(self.holder()?.namespace.get_or_insert(fresh)),
-            Action::StopPause | Action::EndNamespace => self.holder()?.namespace = None,
+            Action::StartPause => {
+                self.holder()?.namespace.get_or_insert(fresh);
+                self.is_renewed = true;
+            }
+            Action::StopPause => self.holder()?.namespace = None,
             Action::RemovePause => {
                 let had_pause = self.pause.is_some();
                 require(!self.is_podman || self.container.is_none())?;
@@ -215,10 +229,14 @@ impl Model {
             Action::Attach(kind) => {
                 let mut network = self.complete(record, self.number_of(*kind).ok_or_else(refused)?);
                 let is_refused = is_full && network.overlays.remove(FULL);
+                network.is_withdrawn = self.is_withdrawn();
                 self.network = Some(network);
                 require(!is_refused)?;
             }
             Action::Detach => self.network = None,
+            Action::SetWithdrawn(is_withdrawn) => {
+                self.network.as_mut().ok_or_else(refused)?.is_withdrawn = *is_withdrawn;
+            }
             Action::Initialize => {
                 let of_pause = self.number_of(Namespace::OfPause);
                 let namespace = if record.has_pause() {
@@ -287,7 +305,7 @@ impl Model {
         program.namespace = namespace;
         program.is_running = true;
         program.is_wanted = true;
-        program.attempts = 0;
+        program.restart_count = 0;
         self.runs += 1;
         self.inherited_runs += u32::from(self.last_namespace == namespace);
         self.last_namespace = namespace;
@@ -311,22 +329,24 @@ impl Model {
 
         match (change, &mut self.container) {
             (Change::Exit, Some(program)) if program.is_running => drop(self.start(true)),
-            (Change::Fail, Some(program)) if program.is_running => {
+            (Change::Fail | Change::FailAgain, Some(program)) if program.is_running => {
                 program.is_running = false;
                 program.namespace = None;
                 program.is_restarting = true;
-                program.attempts += 1;
-
-                // The task that watches the process acts without the worker.
+                program.restart_count += if change == Change::Fail {
+                    1
+                } else {
+                    CRASH_LOOP
+                };
+                self.is_renewed = false;
                 if self.is_podman {
-                    self.change(Change::KillPause);
                     self.change(Change::Retry);
                 }
             }
             (Change::Retry, Some(program)) if program.is_restarting => {
-                let attempts = program.attempts;
+                let count = program.restart_count;
                 let _ = self.start(true);
-                self.program().unwrap().attempts = attempts;
+                self.program().unwrap().restart_count = count;
             }
             (Change::RestartEngine, Some(program)) if program.is_wanted => drop(self.start(true)),
             (Change::Stop | Change::StopAll, Some(program))
@@ -350,6 +370,12 @@ impl Model {
         self.container
             .as_ref()
             .is_some_and(|program| program.is_running)
+    }
+
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.network
+            .as_ref()
+            .is_some_and(|network| network.is_withdrawn)
     }
 
     pub(super) fn number_of(&self, kind: Namespace) -> Option<u32> {
@@ -393,3 +419,5 @@ pub(super) fn refused() -> ApiError {
 
 /// A network, of either kind, that has no address left when a container asks to be in it.
 pub(super) const FULL: &str = "full";
+/// The engine's count from which a container is in a crash loop.
+const CRASH_LOOP: u32 = 6;

@@ -84,7 +84,6 @@ impl World {
         self.record = (report.next != Next::Exit).then_some(record);
         self.is_retrying = match report.next {
             Next::Retry(error) => error.is_none() || self.flaw != Some(Flaw::NeverRetries),
-            Next::WaitFor(_) => true,
             Next::Sleep | Next::Exit => false,
         };
         Some(report.answer)
@@ -244,7 +243,7 @@ impl Host for World {
 
         let is_local = matches!(
             action,
-            Action::Attach(_) | Action::Detach | Action::EndNamespace | Action::RemoveRecord
+            Action::Attach(_) | Action::Detach | Action::SetWithdrawn(_) | Action::RemoveRecord
         );
         match fault {
             None => {
