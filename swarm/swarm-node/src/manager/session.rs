@@ -476,6 +476,7 @@ async fn write_loop(
 
     let mut status = manager.watch_raft();
     let mut pacer = Pacer::default();
+    let mut refusal = None;
     loop {
         if status.latest().role != Role::Leader {
             writer.send(&redirect(manager)).await?;
@@ -493,6 +494,9 @@ async fn write_loop(
                 if let Some(update) = assignment {
                     queue_position(manager, &mut writer)?;
                     send_assignment(manager, &mut writer, update).await?;
+                }
+                if let Some(refusal) = refusal.take() {
+                    writer.queue(&refusal)?;
                 }
                 if heartbeat {
                     writer.queue(&feed.heartbeat())?;
@@ -523,8 +527,12 @@ async fn write_loop(
                     queue_position(manager, &mut writer)?;
                 }
 
-                // A request usually changes the assignment too, and then both go out in one packet.
-                if response.is_short() {
+                if matches!(response, LeaderMessage::Response(Err(_))) {
+                    // This follows the assignment. A worker that is told that no overlay network has some name can
+                    // then rely on knowing the networks of other kinds.
+                    refusal = Some(response);
+                } else if response.is_short() {
+                    // A request usually changes the assignment too, and then both go out in one packet.
                     writer.queue(&response)?;
                 } else {
                     writer.send_large(response).await?;
