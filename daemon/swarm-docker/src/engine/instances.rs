@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
-use swarm_api::{ContainerDetails, NetworkView};
+use swarm_api::{ConnectRequest, ContainerDetails, NetworkView};
+use swarm_node::State;
 use swarm_node::runtime::network_holder_name;
 use swarm_state::object::EngineNetwork;
 use tokio::time::timeout;
 
 use super::Engine;
-use super::client::unless_not_found;
-use super::kind::task_of;
+use super::kind::{is_running, task_of};
 use super::lookup::QUERY_TIMEOUT;
 use crate::api::app::AppState;
+use crate::api::app::records::engine_endpoint;
 use crate::api::error::ApiError;
 use crate::api::handlers::networks::InUseByContainers;
 use crate::api::handlers::networks::lookup::engine_networks;
@@ -27,26 +28,58 @@ pub(super) fn find(app: &AppState, term: &str) -> Option<Arc<EngineNetwork>> {
         .find(|network| network.spec.name == term || network.id.as_str() == term)
 }
 
-/// If `term` is such a network, creates its instance for a standalone container and returns true.
-pub(super) async fn provide(app: &AppState, term: &str) -> Result<bool, ApiError> {
-    let Some(network) = find(app, term) else {
-        return Ok(false);
-    };
-
-    let name = &network.spec.name;
+/// Creates the instance of a network for a standalone container, unless it exists.
+pub(super) async fn provide(app: &AppState, network: &EngineNetwork) -> Result<(), ApiError> {
     if !network.spec.attachable {
         return Err(ApiError::forbidden(format!(
-            "network {name} not manually attachable; create it with --attachable"
+            "network {} not manually attachable; create it with --attachable",
+            network.spec.name
         )));
     }
-    if name != term {
-        return Err(ApiError::bad_request(format!(
-            "the container engine knows this network only by its name; use {name}"
-        )));
+    Ok(app.node.raw().create_engine_network(network).await?)
+}
+
+/// Brings back the instance with this name if somebody has removed it at the engine, and returns it. `None` if the
+/// name belongs to another kind of network.
+pub(super) async fn restore(
+    app: &AppState,
+    engine: &Engine,
+    name: &str,
+) -> Result<Option<NetworkView>, ApiError> {
+    let Some(network) = find(app, name) else {
+        return Ok(None);
+    };
+    if let Some(present) = named(engine, name).await? {
+        return Ok(is_instance(&present).then_some(present));
     }
 
-    app.node.raw().create_engine_network(&network).await?;
-    Ok(true)
+    provide(app, &network).await?;
+    inspect(engine, name).await
+}
+
+/// Prepares the start of a container whose instances may have been removed or replaced while it was stopped.
+pub(super) async fn reconnect(
+    app: &AppState,
+    engine: &Engine,
+    container: &ContainerDetails,
+) -> Result<(), ApiError> {
+    // Podman does not remove a network that a stopped container is in.
+    if is_running(container) || engine.is_podman() {
+        return Ok(());
+    }
+
+    for (name, settings) in &container.network_settings.networks {
+        let Some(instance) = restore(app, engine, name).await? else {
+            continue;
+        };
+
+        // Docker looks for the ID of the last run. Connecting a stopped container again makes it forget that.
+        if !settings.network_id.is_empty() && settings.network_id != instance.id {
+            let request = ConnectRequest::connect(&container.id, engine_endpoint(settings));
+            engine.change_network(name, "connect", &request).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Handles a request that may remove such networks from the swarm.
@@ -109,7 +142,15 @@ async fn find_in_use(
 }
 
 async fn inspect(engine: &Engine, name: &str) -> Result<Option<NetworkView>, ApiError> {
-    Ok(unless_not_found(engine.network(name).await)?.filter(is_instance))
+    Ok(named(engine, name).await?.filter(is_instance))
+}
+
+/// The engine's network with this name. Asked for one, it would also answer with a network whose ID begins like it.
+pub(super) async fn named(engine: &Engine, name: &str) -> Result<Option<NetworkView>, ApiError> {
+    match engine.network(name).await {
+        Err(error) if error.is_inconclusive() => Err(error),
+        found => Ok(found.ok().filter(|network| network.name == name)),
+    }
 }
 
 /// Whether a network of the engine is the instance of one in the swarm.
@@ -118,6 +159,13 @@ pub(super) fn is_instance(network: &NetworkView) -> bool {
         .labels
         .get("com.docker.swarm.overlay.network")
         .is_some_and(|id| !id.is_empty())
+}
+
+/// Whether a network of the engine is the instance of one that the swarm may still have.
+pub(super) fn is_needed(app: &AppState, network: &NetworkView) -> bool {
+    let has_left = matches!(app.node.status().state, State::Inactive | State::Removed);
+    let cannot_tell = !has_left && app.node.raw().assignment().is_none();
+    is_instance(network) && (cannot_tell || find(app, &network.name).is_some())
 }
 
 /// Adds this node's settings and containers to the swarm's view of a network.

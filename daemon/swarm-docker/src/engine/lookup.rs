@@ -1,17 +1,15 @@
-//! Finds out whether a name or an ID belongs to the engine or to this node.
+//! Finds out whether a container's name or ID belongs to the engine or to this node.
 
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use swarm_api::{ContainerDetails, NetworkView};
+use swarm_api::ContainerDetails;
 use swarm_node::unstable::OwnTask;
 
 use super::Engine;
-use super::client::unless_not_found;
 use super::kind::is_hidden;
 use crate::api::app::AppState;
 use crate::api::error::{ApiError, truncated};
-use crate::api::handlers::networks::lookup::{find_own, is_predefined};
 
 /// The result of looking up a container.
 #[expect(
@@ -86,58 +84,14 @@ fn other_host_of_task(app: &AppState, term: &str) -> Option<String> {
     (Some(node) != app.own_node_id()).then_some(host)
 }
 
-/// Whether `term` refers to an engine network. Swarm networks take precedence.
-///
-/// # Errors
-/// Only the engine could tell, and it does not answer.
-pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> Result<bool, ApiError> {
-    // Both sides have these, so we can answer in place of a silent engine.
-    if is_predefined(term) {
-        return Ok(engine_has(app, term, QUERY_TIMEOUT).await.unwrap_or(false));
-    }
-    if is_certainly_own(app, term) {
-        return Ok(false);
-    }
-
-    let found = engine_has(app, term, Duration::MAX).await;
-
-    // Another manager may have just created the network, which then needs no engine.
-    if found.is_err() && app.node.raw().read_barrier().await.is_ok() && is_certainly_own(app, term)
-    {
-        return Ok(false);
-    }
-    found
-}
-
-/// A short ID prefix, such as `db`, could also be the name of an engine network.
-fn is_certainly_own(app: &AppState, term: &str) -> bool {
-    find_own(app, term).is_some_and(|network| network.name == term || term.len() >= SHORT_ID_LEN)
-}
-
-async fn engine_has(app: &AppState, term: &str, limit: Duration) -> Result<bool, ApiError> {
-    let Some(engine) = app.engine() else {
-        check_engine_is_found(app)?;
-        return Ok(false);
-    };
-
-    let found = unless_not_found(engine.within(limit, engine.network(term)).await)?;
-    Ok(found.is_some_and(|network| is_local(&network)))
-}
-
 /// A daemon that starts while its engine is down seems to have none, but its records of containers say otherwise.
-fn check_engine_is_found(app: &AppState) -> Result<(), ApiError> {
+pub(super) fn check_engine_is_found(app: &AppState) -> Result<(), ApiError> {
     if app.engine().is_none() && !app.containers.all().is_empty() {
         let text =
             "the container engine has not answered since this daemon started; start or restart it";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
     }
     Ok(())
-}
-
-/// Whether an engine network is local to this host. The engine may be in a swarm of its own, whose networks would
-/// otherwise be mistaken for ours.
-pub(super) fn is_local(network: &NetworkView) -> bool {
-    network.scope != "swarm"
 }
 
 /// Whether `term` is the task's container name, an ID prefix, or its default hostname.
@@ -154,4 +108,4 @@ pub(super) fn is_default_hostname(own: &OwnTask, term: &str) -> bool {
 /// The longest delay that a hanging engine adds to a request about the swarm.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The digits of an ID that `docker ps` prints.
-const SHORT_ID_LEN: usize = 12;
+pub(super) const SHORT_ID_LEN: usize = 12;

@@ -22,6 +22,7 @@ pub(crate) mod kind;
 mod labels;
 mod lookup;
 mod mount_lists;
+mod network_lookup;
 pub(crate) mod networks;
 mod newer_options;
 

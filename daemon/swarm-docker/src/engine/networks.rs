@@ -15,17 +15,20 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use swarm_api::{NetworkView, NetworksPruned};
-use swarm_state::spec::{LabelPlace, NetworkSpec};
+use swarm_state::spec::{LabelPlace, NetworkSpec, ServiceSpec};
 
+use super::client::encoded;
 use super::{Engine, decoded, instances, json_request, read_json, read_request};
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
-use crate::api::extract::Params;
-use crate::api::handlers::networks::incomplete_prune;
+use crate::api::extract::{BODY_LIMIT, Params, read_body};
 use crate::api::handlers::networks::lookup::{GATEWAY_BRIDGE, ask_leader, find_own, is_predefined};
+use crate::api::handlers::networks::{PRUNE_FILTERS, incomplete_prune, is_selected_for_prune};
+use crate::api::json;
 use crate::api::version::ApiVersion;
 use crate::engine::attached;
-use crate::engine::lookup::{QUERY_TIMEOUT, is_local, is_of_engine};
+use crate::engine::lookup::QUERY_TIMEOUT;
+use crate::engine::network_lookup::{Meaning, Purpose, is_local, resolve};
 
 /// Routes a `/networks` request to the engine, to our own handlers, or to both.
 pub(crate) async fn combine(
@@ -34,12 +37,15 @@ pub(crate) async fn combine(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
+    let path = request.uri().path().to_owned();
+    let segments: Vec<&str> = path.split('/').skip(1).collect();
+    if let (&Method::GET, ["networks", term]) = (request.method(), segments.as_slice()) {
+        return inspect(&app, &decoded(term), params.text("scope"), request, next).await;
+    }
+
     let Some(engine) = app.engine() else {
         return Ok(next.run(request).await);
     };
-
-    let path = request.uri().path().to_owned();
-    let segments: Vec<&str> = path.split('/').skip(1).collect();
     match (request.method().clone(), segments.as_slice()) {
         (Method::GET, ["networks"]) => list(&app, &engine, request, next).await,
         (Method::POST, ["networks", "create"]) => create(&app, &engine, request, next).await,
@@ -49,54 +55,100 @@ pub(crate) async fn combine(
         }
         (Method::POST, ["networks", "prune"]) => {
             attached::catch_up(&app).await;
-            let prune_both =
-                |request| async { prune(&app, &engine, request, next).await.into_response() };
+            let prune_both = |request| async {
+                let pruned = prune(&app, &engine, &params, request, next).await;
+                pruned.into_response()
+            };
             instances::remove(&app, &engine, request, prune_both).await
         }
-        (Method::GET | Method::DELETE, ["networks", term])
-            if params.text("scope") != "swarm" && is_of_engine(&app, &decoded(term)).await? =>
-        {
-            // If a container has just exited, its pause container may still be in the network.
-            attached::catch_up(&app).await;
-            forward_without_pause_containers(&app, &engine, request).await
-        }
-        (Method::GET, ["networks", term]) if instances::find(&app, &decoded(term)).is_some() => {
-            let mut network = read_json(next.run(request).await).await?;
-            let added = instances::add_to_network(&app, &engine, &mut network).await;
-            attached::replace_pause_containers(&app, &mut network);
-            Ok((added.is_err().then_some(INCOMPLETE), Json(network)).into_response())
-        }
-
-        // A container that has just exited may still be attached, which would make the removal fail.
         (Method::DELETE, ["networks", term]) => {
-            attached::catch_up(&app).await;
-            if find_own(&app, &decoded(term)).is_some_and(|network| network.driver == "overlay") {
-                return Ok(next.run(request).await);
-            }
-            instances::remove(&app, &engine, request, |request| next.run(request)).await
+            let purpose = match params.text("scope") {
+                "swarm" => Purpose::UseInSwarm,
+                _ => Purpose::Remove,
+            };
+            let meaning = resolve(&app, &decoded(term), purpose).await?;
+            remove(&app, &engine, meaning, request, next).await
         }
         (Method::POST, ["networks", term, action @ ("connect" | "disconnect")]) => {
-            let term = &decoded(term);
+            attached::change_network(&app, &engine, &decoded(term), action, request).await
+        }
 
-            // Always send these to the engine. The lookup would not find them in Podman, where they are network modes
-            // rather than networks.
-            let is_mode = matches!(term.as_str(), "host" | "none");
-            if !is_mode
-                && !instances::provide(&app, term).await?
-                && !is_of_engine(&app, term).await?
-            {
-                return attached::change_network(&app, term, action, request).await;
-            }
-            let response =
-                attached::change_engine_network(&app, &engine, term, action, request).await?;
-
-            // Podman responds with a plain `OK`, which clients would try to parse as JSON.
-            if response.status().is_success() {
-                return Ok(StatusCode::OK.into_response());
-            }
-            Ok(response)
+        // These are our extensions, which change an overlay network.
+        (Method::POST, ["networks", term, _]) => {
+            resolve(&app, &decoded(term), Purpose::UseInSwarm).await?;
+            Ok(next.run(request).await)
         }
         _ => Ok(next.run(request).await),
+    }
+}
+
+/// Refuses a service that names a local network, which the handler could take for an ID prefix in the swarm.
+pub(crate) async fn check_service(
+    State(app): State<AppState>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    let bytes = read_body(&parts, body, BODY_LIMIT).await?;
+
+    // The handler reports a malformed body.
+    if let Ok(spec) = json::from_slice::<ServiceSpec>(&bytes) {
+        for network in spec.task_networks() {
+            resolve(&app, &network.target, Purpose::UseInSwarm).await?;
+        }
+    }
+    Ok(next.run(Request::from_parts(parts, bytes.into())).await)
+}
+
+async fn inspect(
+    app: &AppState,
+    term: &str,
+    scope: &str,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let purpose = match scope {
+        "swarm" => Purpose::UseInSwarm,
+        "local" => Purpose::InspectLocal,
+        _ => Purpose::Inspect,
+    };
+
+    match (resolve(app, term, purpose).await?, app.engine()) {
+        (Meaning::OfEngine(_), Some(engine)) => {
+            // If a container has just exited, its pause container may still be in the network.
+            attached::catch_up(app).await;
+            forward_without_pause_containers(app, &engine, request).await
+        }
+        (Meaning::Own(own), Some(engine)) if instances::find(app, &own.id).is_some() => {
+            let mut network = read_json(next.run(request).await).await?;
+            let added = instances::add_to_network(app, &engine, &mut network).await;
+            attached::replace_pause_containers(app, &mut network);
+            Ok((added.is_err().then_some(INCOMPLETE), Json(network)).into_response())
+        }
+        (Meaning::OfLeader(_), _) if scope == "local" => {
+            Err(ApiError::not_found(format!("network {term} not found")))
+        }
+        (Meaning::OfLeader(network), _) => Ok(Json(network).into_response()),
+        _ => Ok(next.run(request).await),
+    }
+}
+
+async fn remove(
+    app: &AppState,
+    engine: &Engine,
+    meaning: Meaning,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    // A container that has just exited may still be attached, which would make the removal fail.
+    attached::catch_up(app).await;
+
+    match meaning {
+        Meaning::OfEngine(_) => engine.forward(request).await,
+        Meaning::Own(network) if network.driver == "overlay" => Ok(next.run(request).await),
+        Meaning::Own(_) | Meaning::OfLeader(_) | Meaning::Unknown => {
+            instances::remove(app, engine, request, |request| next.run(request)).await
+        }
     }
 }
 
@@ -123,8 +175,10 @@ async fn list(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    let (own, of_engine) =
-        ask_both::<Vec<NetworkView>>(engine, request, next, QUERY_TIMEOUT).await?;
+    let (own, request) = run_own::<Vec<NetworkView>>(request, next).await?;
+    let of_engine =
+        async { read_json::<Vec<NetworkView>>(engine.fetch_part(request).await?).await };
+    let of_engine = engine.within(QUERY_TIMEOUT, of_engine).await;
     let warning = of_engine.is_err().then_some(INCOMPLETE);
 
     // Hide the networks of the engine's own swarm, and its `docker_gwbridge` if we list one with the same name.
@@ -166,7 +220,7 @@ async fn create(
         fields.insert("CheckDuplicate".to_owned(), true.into());
     }
     let request = json_request(parts, &body);
-    crate::api::json::restore_case(&mut body);
+    json::restore_case(&mut body);
     let body = NetworkSpec::deserialize(&body)?;
 
     let name = body.name.as_str();
@@ -179,7 +233,9 @@ async fn create(
     let has_name = |network: NetworkView| network.name == name;
     if !is_predefined(name)
         && (find_own(app, name).is_some_and(has_name)
-            || ask_leader(app, name).await.is_some_and(has_name))
+            || ask_leader(app, name)
+                .await
+                .is_ok_and(|found| found.is_some_and(has_name)))
     {
         let text = format!("network with name {name} already exists");
         return Err(ApiError::new(StatusCode::CONFLICT, text));
@@ -192,7 +248,18 @@ async fn create(
 
     check_subnets(app, &body)?;
     super::labels::check_all(&body.labels, LabelPlace::Other)?;
-    engine.forward(request).await
+    let response = engine.forward(request).await?;
+    let has_failed = response.status().is_client_error() || response.status().is_server_error();
+    if !has_failed || body.driver.is_empty() || body.is_of_engine() {
+        return Ok(response);
+    }
+
+    // The file may have been written for another overlay, such as Weave Net, whose plugin the engine asks for.
+    let mut error = read_json::<()>(response)
+        .await
+        .expect_err("the status is an error");
+    error.message += "; for a network between the swarm's nodes, use the driver overlay";
+    Err(error)
 }
 
 /// Rejects subnets that overlap with our gateway bridge, as Docker does for its own `docker_gwbridge`. The engine
@@ -219,23 +286,21 @@ fn check_subnets(app: &AppState, body: &NetworkSpec) -> Result<(), ApiError> {
 async fn prune(
     app: &AppState,
     engine: &Engine,
+    params: &Params,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    let (own, of_engine) = ask_both::<NetworksPruned>(engine, request, next, PRUNE_TIMEOUT).await?;
+    let (own, request) = run_own::<NetworksPruned>(request, next).await?;
+    let of_engine = prune_engine(app, engine, params, request);
+    let of_engine = engine.within(PRUNE_TIMEOUT, of_engine).await;
     let of_engine = of_engine.map_err(|mut error| {
         let deleted: Vec<&str> = own.networks_deleted.iter().map(String::as_str).collect();
         error.message = format!("the engine's networks were not pruned: {}", error.message);
         incomplete_prune(error, &deleted)
     })?;
 
-    // An unused instance comes back on demand, so its network has not been deleted.
     let mut networks_deleted = own.networks_deleted;
-    for name in of_engine.networks_deleted {
-        if !networks_deleted.contains(&name) && instances::find(app, &name).is_none() {
-            networks_deleted.push(name);
-        }
-    }
+    networks_deleted.extend(of_engine);
     Ok(Json(NetworksPruned {
         networks_deleted,
         ..NetworksPruned::default()
@@ -243,19 +308,63 @@ async fn prune(
     .into_response())
 }
 
-/// Runs the request on our handlers and then on the engine. Only our own failure is fatal.
-async fn ask_both<T: DeserializeOwned + Default>(
+/// Removes the engine's unused networks, and returns their names.
+///
+/// The instances of the swarm's networks stay, because stopped containers refer to them. The node removes those
+/// itself when their time has come.
+async fn prune_engine(
+    app: &AppState,
     engine: &Engine,
+    params: &Params,
+    request: Request,
+) -> Result<Vec<String>, ApiError> {
+    let networks: Vec<NetworkView> = engine.get("/networks").await?;
+    if !networks
+        .iter()
+        .any(|network| instances::is_needed(app, network))
+    {
+        let pruned: NetworksPruned = read_json(engine.fetch_part(request).await?).await?;
+        return Ok(pruned.networks_deleted);
+    }
+
+    // The filter `label!` cannot exempt them, because Docker only spares what has all of its values.
+    let filters = params.filters(PRUNE_FILTERS)?;
+    let mut deleted = Vec::new();
+    for network in networks {
+        let is_exempt = instances::is_needed(app, &network)
+            || network.config_only
+            || is_predefined(&network.name)
+            || !is_local(&network);
+        if is_exempt || !is_selected_for_prune(&network, &filters)? {
+            continue;
+        }
+
+        // Given an ID, Podman would remove a network that is in use. Given a name, it refuses like Docker.
+        let term = if engine.is_podman() {
+            &network.name
+        } else {
+            &network.id
+        };
+        match engine
+            .call(Method::DELETE, &format!("/networks/{}", encoded(term)))
+            .await
+        {
+            Ok(()) => deleted.push(network.name),
+            Err(error) if error.is_inconclusive() => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Ok(deleted)
+}
+
+/// Runs the request on our handlers. Returns their answer, and the request once more for the engine.
+async fn run_own<T: DeserializeOwned + Default>(
     request: Request,
     next: Next,
-    engine_timeout: Duration,
-) -> Result<(T, Result<T, ApiError>), ApiError> {
+) -> Result<(T, Request), ApiError> {
     let (parts, body) = request.into_parts();
     let own = read_json(next.run(Request::from_parts(parts.clone(), body)).await).await?;
-
-    let request = Request::from_parts(parts, Body::empty());
-    let of_engine = async { read_json(engine.fetch_part(request).await?).await };
-    Ok((own, engine.within(engine_timeout, of_engine).await))
+    Ok((own, Request::from_parts(parts, Body::empty())))
 }
 
 const INCOMPLETE: [(HeaderName, &str); 1] = [(

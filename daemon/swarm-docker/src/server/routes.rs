@@ -27,7 +27,7 @@ use crate::{
 pub(crate) fn routes(app: AppState) -> Router {
     Router::new()
         .merge(swarm_routes())
-        .merge(service_routes())
+        .merge(service_routes(&app))
         .merge(secret_routes())
         .route_layer(from_fn_with_state(app.clone(), read_barrier))
         // The barrier only applies to the routes above. The following ones have their own, do not
@@ -146,15 +146,22 @@ fn network_routes(app: &AppState) -> Router<AppState> {
         .route_layer(from_fn_with_state(app.clone(), engine::networks::combine))
 }
 
-fn service_routes() -> Router<AppState> {
+fn service_routes(app: &AppState) -> Router<AppState> {
+    let check_networks = from_fn_with_state(app.clone(), engine::networks::check_service);
     Router::new()
         .route("/services", get(services::list))
-        .route("/services/create", post(services::create))
+        .route(
+            "/services/create",
+            post(services::create).route_layer(check_networks.clone()),
+        )
         .route(
             "/services/{id}",
             get(services::inspect).delete(services::remove),
         )
-        .route("/services/{id}/update", post(services::update))
+        .route(
+            "/services/{id}/update",
+            post(services::update).route_layer(check_networks),
+        )
         .route("/services/{id}/logs", get(logs::service_logs))
         .route("/tasks", get(tasks::list))
         .route("/tasks/{id}", get(tasks::inspect))

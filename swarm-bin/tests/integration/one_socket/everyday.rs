@@ -166,6 +166,11 @@ fn a_bridge_in_use_stays_and_one_that_was_left_does_not_take_the_names() {
     node.start_daemon();
     node.consistently("docker exec web wget -qO- web");
 
+    // The engine forgets the network, although the swarm still has it.
+    node.sh(&format!(
+        "docker stop user; {engine} network prune -f; docker start user"
+    ));
+
     node.sh("docker rm -f user; docker network rm lan");
     assert_eq!(node.sh(&format!("{engine} network ls -qf name=lan")), "");
 }

@@ -156,6 +156,9 @@ fn networks_and_events(node: &Machine) {
         "bridge overlay"
     );
     expect_error(node, "docker network create wide", "already exists");
+    let namesake = node.sh("docker network create -d overlay --opt dsr local");
+    expect_error(node, "docker network rm local", "is ambiguous");
+    node.sh(&format!("docker network rm {namesake}"));
 
     node.eventually(
         "docker run --rm --name once busybox true; grep 'container start once' /var/log/events.log",

@@ -2,7 +2,7 @@
 //! engine rejects most network settings in that mode, so we take them out of the request and apply them
 //! ourselves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::net::IpAddr;
 
@@ -14,10 +14,11 @@ use axum::response::{IntoResponse as _, Response};
 use swarm_api::{
     ConnectRequest, ContainerConfig, Created, EndpointSettings, HostConfig, NetworkingConfig,
 };
+use swarm_node::Network;
 use swarm_node::runtime::EtcDir;
 use swarm_state::spec::LabelPlace;
 
-use super::connect::overlay_network;
+use super::connect::{Target, is_in_swarm, network_to_join};
 use super::{aliases, engine_networks, pause, policy, ports, worker};
 use crate::api::app::AppState;
 use crate::api::app::records::{
@@ -38,10 +39,11 @@ pub(crate) async fn create(
         return Err(without_engine::other().await);
     };
 
-    let (parts, body) = read_request(request).await?;
+    let (parts, mut body) = read_request(request).await?;
     labels::check(&body, LabelPlace::Container)?;
 
-    let created = match requested_networks(&app, &engine, &body).await? {
+    let overlays = look_up_networks(&app, &mut body).await?;
+    let created = match requested_networks(&engine, &body, &overlays).await? {
         Some(record) => {
             // This is only a warning, because tools such as Watchtower create an existing container again.
             let conflicts = record.endpoints.iter().filter_map(|endpoint| {
@@ -58,12 +60,48 @@ pub(crate) async fn create(
     Ok((StatusCode::CREATED, Json(created)).into_response())
 }
 
+/// Returns the overlay networks of a request, by the terms that it has for them. The other networks get terms that
+/// the engine understands.
+async fn look_up_networks(
+    app: &AppState,
+    body: &mut ContainerConfig,
+) -> Result<BTreeMap<String, Network>, ApiError> {
+    let mut overlays = BTreeMap::new();
+    if !is_in_swarm(app) {
+        return Ok(overlays);
+    }
+
+    // `NetworkMode` can name a network that `EndpointsConfig` does not list.
+    let mode = &mut body.host_config.network_mode;
+    let endpoints = &mut body.networking_config.endpoints_config;
+    let mut terms = BTreeSet::from_iter(endpoints.keys().cloned());
+    terms.insert(mode.clone());
+
+    for term in terms {
+        match network_to_join(app, &term).await? {
+            Some(Target::Overlay(network)) => {
+                overlays.insert(term, network);
+            }
+            Some(Target::OfEngine(name)) => {
+                if *mode == term {
+                    mode.clone_from(&name);
+                }
+                if let Some(settings) = endpoints.remove(&term) {
+                    endpoints.insert(name, settings);
+                }
+            }
+            None => {}
+        }
+    }
+    Ok(overlays)
+}
+
 /// Builds a record of the requested networks, starting with the one in `NetworkMode`. Returns `None` if none
 /// is an overlay.
 async fn requested_networks(
-    app: &AppState,
     engine: &Engine,
     body: &ContainerConfig,
+    overlays_by_term: &BTreeMap<String, Network>,
 ) -> Result<Option<Record>, ApiError> {
     let mode = body.host_config.network_mode.as_str();
     let mut requests = Vec::from_iter(&body.networking_config.endpoints_config);
@@ -72,15 +110,14 @@ async fn requested_networks(
     let mut overlays = Vec::new();
     let mut of_engine = Vec::new();
     for (term, settings) in requests {
-        match overlay_network(app, term).await? {
+        match overlays_by_term.get(term).cloned() {
             Some(network) => overlays.push((network, settings.clone())),
             None if matches!(term.as_str(), "" | "default") => {}
             None => of_engine.push((term, settings)),
         }
     }
 
-    // `NetworkMode` can name a network that `EndpointsConfig` does not list, so it is looked up as well.
-    let overlay_mode = overlay_network(app, mode).await?;
+    let overlay_mode = overlays_by_term.get(mode).cloned();
     let is_engine_mode = overlay_mode.is_none() && !matches!(mode, "" | "default");
     overlays.extend(overlay_mode.map(|network| (network, EndpointSettings::default())));
     if overlays.is_empty() {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use ipnet::Ipv4Net;
 use swarm_api::NetworkView;
 use swarm_node::Role;
@@ -69,14 +70,24 @@ pub(crate) fn find_own(app: &AppState, term: &str) -> Option<NetworkView> {
     find(candidates(app, term), term, "").ok()
 }
 
-/// Asks the leader for an attachable network by its name or ID, if this node is a worker. Returns `None` if there is
-/// no such network, or no leader, because a worker's own networks must remain usable without one.
-pub(crate) async fn ask_leader(app: &AppState, term: &str) -> Option<NetworkView> {
+/// Asks the leader for an attachable network by its name or ID, if this node is a worker.
+///
+/// # Errors
+/// The network is not attachable, or the leader does not answer soon. Most callers carry on, because a worker's own
+/// networks must remain usable without one.
+pub(crate) async fn ask_leader(
+    app: &AppState,
+    term: &str,
+) -> Result<Option<NetworkView>, ApiError> {
     if app.node.status().role != Some(Role::Worker) {
-        return None;
+        return Ok(None);
     }
-    let Ok(Ok(Some(network))) = timeout(LEADER_TIMEOUT, app.node.network(term)).await else {
-        return None;
+    let Ok(answer) = timeout(LEADER_TIMEOUT, app.node.network(term)).await else {
+        let text = "the swarm's leader does not answer";
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
+    };
+    let Some(network) = answer? else {
+        return Ok(None);
     };
 
     let mut view = NetworkView {
@@ -100,7 +111,12 @@ pub(crate) async fn ask_leader(app: &AppState, term: &str) -> Option<NetworkView
     if network.encrypted {
         view.options.insert("encrypted".to_owned(), String::new());
     }
-    Some(view)
+    Ok(Some(view))
+}
+
+/// Whether `term` is the name or the whole ID of a network.
+pub(crate) fn is_exactly(network: &NetworkView, term: &str) -> bool {
+    network.name == term || network.id == term
 }
 
 /// Finds a network by ID, then by name, then by ID prefix. An empty `scope` matches all scopes.
@@ -111,14 +127,12 @@ pub(super) fn find(
 ) -> Result<NetworkView, ApiError> {
     // The Docker CLI resolves a service's networks with this query and prints our error, so explain why a
     // local network won't do.
-    let mut named = all.iter().filter(|network| network.name == term).peekable();
-    let is_local = named.peek().is_some() && named.all(|network| network.scope != "swarm");
-    if scope == "swarm" && is_local && term != NetworkTarget::HOST {
-        let text = format!(
-            "network {term} not found in the swarm. {}",
-            not_for_services(term)
-        );
-        return Err(ApiError::not_found(text));
+    let is_name = all.iter().any(|network| network.name == term);
+    let is_name_in_swarm = all
+        .iter()
+        .any(|network| network.name == term && network.scope == "swarm");
+    if scope == "swarm" && is_name && !is_name_in_swarm && term != NetworkTarget::HOST {
+        return Err(not_in_swarm(term));
     }
 
     let mut matching: Vec<NetworkView> = all
@@ -129,7 +143,8 @@ pub(super) fn find(
     let matched_by = if matching.iter().any(|network| network.id == term) {
         matching.retain(|network| network.id == term);
         "ID"
-    } else if matching.iter().any(|network| network.name == term) {
+    } else if is_name {
+        // A name is never taken for an ID prefix, not even if its network is in another scope.
         matching.retain(|network| network.name == term);
         "name"
     } else {
@@ -173,6 +188,14 @@ pub(crate) fn service_network(app: &AppState, term: &str) -> Result<String, ApiE
         return Err(ApiError::forbidden(not_for_services(term)));
     };
     Ok(id.to_string())
+}
+
+/// The answer to a request for a network of the swarm that has named a local one.
+pub(crate) fn not_in_swarm(name: &str) -> ApiError {
+    ApiError::not_found(format!(
+        "network {name} not found in the swarm. {}",
+        not_for_services(name)
+    ))
 }
 
 /// Explains why a service cannot use a local network. The first two sentences are Docker's.
@@ -223,7 +246,7 @@ pub(super) fn gateway_options() -> Labels {
 }
 
 /// Without a leader, this is added to every request for a network that does not exist.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The bridge that connects tasks to networks outside the swarm.
 pub(crate) const GATEWAY_BRIDGE: &str = "docker_gwbridge";
@@ -260,5 +283,16 @@ mod tests {
             find(networks.to_vec(), "b", "swarm").unwrap_err().status,
             404
         );
+    }
+
+    #[test]
+    fn a_name_in_another_scope_is_not_an_id_prefix() {
+        let local = NetworkView::local("lan", "bridge", "db1".to_owned(), Timestamp::default());
+        let of_swarm = NetworkView {
+            scope: "swarm".to_owned(),
+            ..NetworkView::local("db", "overlay", "x2".to_owned(), Timestamp::default())
+        };
+        let error = find(vec![local, of_swarm], "db", "local").unwrap_err();
+        assert_eq!(error.status, 404);
     }
 }

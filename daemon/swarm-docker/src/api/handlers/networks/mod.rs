@@ -80,13 +80,10 @@ pub(crate) async fn inspect(
     };
     let found = lookup::find(lookup::candidates(&app, &term), &term, scope);
 
-    // A worker only knows the networks that it is in. A name there counts for more than an ID prefix here.
-    let is_exact = found
-        .as_ref()
-        .is_ok_and(|view| view.name == term || view.id == term);
-    if !is_exact
+    // A worker only knows the networks that it is in.
+    if found.is_err()
         && matches!(scope, "" | "swarm")
-        && let Some(view) = lookup::ask_leader(&app, &term).await
+        && let Ok(Some(view)) = lookup::ask_leader(&app, &term).await
     {
         return Ok(Json(view));
     }
@@ -271,7 +268,7 @@ pub(crate) async fn prune(
     in_use: Option<Extension<InUseByContainers>>,
     params: Params,
 ) -> Result<Json<NetworksPruned>, ApiError> {
-    let filters = params.filters(&["label", "label!", "until"])?;
+    let filters = params.filters(PRUNE_FILTERS)?;
 
     let is_manager = app.node.status().role == Some(swarm_node::Role::Manager);
     let networks_deleted = if is_manager {
@@ -454,7 +451,7 @@ fn check_options(spec: &NetworkSpec) -> Result<(), ApiError> {
     match spec
         .options
         .keys()
-        .find(|name| !NETWORK_OPTIONS.contains(&name.as_str()))
+        .find(|name| !NETWORK_OPTIONS.contains(&name.as_str()) && *name != DIRECT_SERVER_RETURN)
     {
         None => Ok(()),
         Some(name) => Err(ApiError::bad_request(format!(
@@ -502,14 +499,12 @@ async fn remove_unused(
     filters: &Filters,
     in_use: &InUseByContainers,
 ) -> Result<Option<Vec<String>>, ApiError> {
-    let until = filters.until()?;
-
-    let mut unused = lookup::all(app);
-    unused.retain(|network| {
-        let created = network.created.parse::<Timestamp>();
-        let is_old_enough = until.is_none_or(|until| created.is_ok_and(|created| created < until));
-        is_old_enough && filters.selects_for_prune(&network.labels) && is_dangling(app, network)
-    });
+    let mut unused = Vec::new();
+    for network in lookup::all(app) {
+        if is_selected_for_prune(&network, filters)? && is_dangling(app, &network) {
+            unused.push(network);
+        }
+    }
 
     let mut deleted = Vec::new();
     for network in unused {
@@ -528,6 +523,18 @@ async fn remove_unused(
         }
     }
     Ok((!deleted.is_empty()).then_some(deleted))
+}
+
+/// Whether the network matches the filters of a prune.
+pub(crate) fn is_selected_for_prune(
+    network: &NetworkView,
+    filters: &Filters,
+) -> Result<bool, ApiError> {
+    let created = network.created.parse::<Timestamp>();
+    let is_old_enough = filters
+        .until()?
+        .is_none_or(|until| created.is_ok_and(|created| created < until));
+    Ok(is_old_enough && filters.selects_for_prune(&network.labels))
 }
 
 /// Extends a prune error with the networks that had already been removed.
@@ -586,6 +593,11 @@ fn is_dangling(app: &AppState, network: &NetworkView) -> bool {
 fn no_container(body: &ConnectRequest) -> ApiError {
     ApiError::not_found(format!("No such container: {}", truncated(&body.container)))
 }
+
+pub(crate) const PRUNE_FILTERS: &[&str] = &["label", "label!", "until"];
+
+/// With this option, Docker lets tasks see the addresses of their clients, as ours always do.
+const DIRECT_SERVER_RETURN: &str = "dsr";
 
 const NOT_ON_WORKERS: &str = "Cannot create a multi-host network from a worker node. Please create the network from a manager node.";
 
