@@ -64,6 +64,12 @@ impl Filters {
         serde_json::json!(kept).to_string()
     }
 
+    /// Replaces the values of a key.
+    pub(crate) fn set(&mut self, key: &str, values: &[&str]) {
+        let values = values.iter().map(|value| (*value).to_owned()).collect();
+        self.0.insert(key.to_owned(), values);
+    }
+
     /// Whether the key has a value.
     pub(crate) fn has(&self, key: &str) -> bool {
         self.0.contains_key(key)

@@ -13,7 +13,7 @@ use hyper_util::service::TowerToHyperService;
 use crate::api::error::ApiError;
 
 /// The newest supported Engine API version, which is advertised in the `Api-Version` response header.
-pub const MAX_API_VERSION: &str = "1.55";
+pub const MAX_API_VERSION: &str = "1.57";
 
 /// The oldest supported version of the Engine API.
 pub const MIN_API_VERSION: &str = "1.24";
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn unsupported_versions_are_refused_as_in_docker() {
         assert_eq!(check_version(ApiVersion(1, 24)), Ok(()));
-        assert_eq!(check_version(ApiVersion(1, 55)), Ok(()));
+        assert_eq!(check_version(ApiVersion(1, 57)), Ok(()));
         let old = check_version(ApiVersion(1, 23)).unwrap_err().message;
         assert!(
             old.starts_with(
@@ -144,10 +144,10 @@ mod tests {
             ),
             "{old}"
         );
-        let new = check_version(ApiVersion(1, 56)).unwrap_err().message;
+        let new = check_version(ApiVersion(1, 58)).unwrap_err().message;
         assert_eq!(
             new,
-            "client version 1.56 is too new. Maximum supported API version is 1.55"
+            "client version 1.58 is too new. Maximum supported API version is 1.57"
         );
     }
 }

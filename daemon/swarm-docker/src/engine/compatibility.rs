@@ -15,6 +15,7 @@ use super::{Engine, with_params};
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::{BODY_LIMIT, Params, read_body};
+use crate::api::filters::Filters;
 use crate::api::handlers::unsupported;
 use crate::api::version::ApiVersion;
 
@@ -106,6 +107,10 @@ impl VersionGap {
 
         let reserved_space = params.text("reserved-space");
         Ok(match self.route.as_str() {
+            "POST /volumes/prune" if self.engine.podman_version() >= Some(6) => {
+                let filters = filters_for_podman_6(params.filters(PRUNE_FILTERS)?, self.of_client)?;
+                with_params(request, &[("filters", &filters)])
+            }
             "POST /volumes/prune" if self.contains(ApiVersion(1, 42)) => {
                 self.prune_all_volumes(request, &params)?
             }
@@ -142,7 +147,7 @@ impl VersionGap {
         mut request: Request,
         params: &Params,
     ) -> Result<Request, ApiError> {
-        let filters = params.filters(&["all", "label", "label!"])?;
+        let filters = params.filters(PRUNE_FILTERS)?;
 
         // With the status 501, `docker system prune` would hide this.
         if filters.boolean("all")? != Some(true) {
@@ -159,5 +164,44 @@ impl VersionGap {
             request,
             &[("filters", &filters.to_json_without(&["all"]))],
         ))
+    }
+}
+
+/// Says which volumes a prune covers with the filter `anonymous`, the only way that Podman 6 always gets right. It
+/// takes any label filter for permission to delete named volumes, and 6.0 ignores the labels if it gets `all`.
+fn filters_for_podman_6(
+    mut filters: Filters,
+    client: Option<ApiVersion>,
+) -> Result<String, ApiError> {
+    let is_old_client = client.is_some_and(|client| client < ApiVersion(1, 42));
+    if is_old_client || filters.boolean("all")? == Some(true) {
+        filters.set("anonymous", &["true", "false"]);
+    } else {
+        filters.set("anonymous", &["true"]);
+    }
+    Ok(filters.to_json_without(&["all"]))
+}
+
+const PRUNE_FILTERS: &[&str] = &["all", "label", "label!"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn podman_6_prunes_named_volumes_only_if_docker_would_and_keeps_the_labels() {
+        let anonymous = r#"{"anonymous":{"true":true},"label":{"old":true}}"#;
+        let all = r#"{"anonymous":{"false":true,"true":true},"label":{"old":true}}"#;
+        for (filters, minor, expected) in [
+            ("", 57, r#"{"anonymous":{"true":true}}"#),
+            (r#"{"label":["old"]}"#, 42, anonymous),
+            (r#"{"label":["old"],"all":["false"]}"#, 42, anonymous),
+            (r#"{"label":["old"],"all":["true"]}"#, 42, all),
+            (r#"{"label":["old"]}"#, 41, all),
+        ] {
+            let parsed = Filters::parse(filters, PRUNE_FILTERS).unwrap();
+            let translated = filters_for_podman_6(parsed, Some(ApiVersion(1, minor)));
+            assert_eq!(translated.as_deref(), Ok(expected), "{filters}");
+        }
     }
 }

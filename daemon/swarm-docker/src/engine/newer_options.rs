@@ -23,6 +23,8 @@ enum Place {
     Field(&'static [&'static str]),
     /// A field whose default is `true`.
     DisabledField(&'static [&'static str]),
+    /// A field in which zero is a setting too.
+    OptionalField(&'static [&'static str]),
 }
 
 impl NewerOption {
@@ -41,7 +43,10 @@ impl NewerOption {
     }
 
     pub(super) const fn is_in_body(&self) -> bool {
-        matches!(self.place, Place::Field(_) | Place::DisabledField(_))
+        !matches!(
+            self.place,
+            Place::Parameter(_) | Place::RepeatedParameter(_)
+        )
     }
 
     pub(super) fn is_used(&self, query: &str, body: &Value) -> bool {
@@ -50,6 +55,7 @@ impl NewerOption {
             Place::RepeatedParameter(name) => count_parameter(query, name) > 1,
             Place::Field(path) => any_at(body, path, is_set),
             Place::DisabledField(path) => any_at(body, path, |value| *value == false),
+            Place::OptionalField(path) => any_at(body, path, |value| !value.is_null()),
         }
     }
 
@@ -57,7 +63,9 @@ impl NewerOption {
         match self.place {
             Place::Parameter(name) => format!("the option {name}"),
             Place::RepeatedParameter(name) => format!("more than one {name}"),
-            Place::Field(path) | Place::DisabledField(path) => path.join(".").replace(".*", ""),
+            Place::Field(path) | Place::DisabledField(path) | Place::OptionalField(path) => {
+                path.join(".").replace(".*", "")
+            }
         }
     }
 }
@@ -113,7 +121,7 @@ const INTERFACE: &str = "com.docker.network.endpoint.ifname";
 
 #[rustfmt::skip]
 const OPTIONS: &[NewerOption] = {
-    use Place::{DisabledField, Field, Parameter, RepeatedParameter};
+    use Place::{DisabledField, Field, OptionalField, Parameter, RepeatedParameter};
     &[
         since(42, "POST /containers/*/stop", Parameter("signal")),
         since(42, "POST /containers/*/restart", Parameter("signal")),
@@ -146,6 +154,7 @@ const OPTIONS: &[NewerOption] = {
         since(55, UPDATE, Field(&["BlkioDeviceWriteBps"])),
         since(55, UPDATE, Field(&["BlkioDeviceReadIOps"])),
         since(55, UPDATE, Field(&["BlkioDeviceWriteIOps"])),
+        since(56, CREATE, OptionalField(&["HostConfig", "Umask"])),
     ]
 };
 
@@ -159,7 +168,7 @@ mod tests {
     #[test]
     fn the_list_covers_the_version_that_we_announce() {
         assert_eq!(
-            MAX_API_VERSION, "1.55",
+            MAX_API_VERSION, "1.57",
             "add the options of the new version first"
         );
     }
@@ -170,6 +179,8 @@ mod tests {
         for (request, query, body, expected) in [
             (CREATE, "", mount("logs"), &[45][..]),
             (CREATE, "", mount(""), &[]),
+            (CREATE, "", json!({"HostConfig": {"Umask": 0}}), &[56]),
+            (CREATE, "", json!({"HostConfig": {"Umask": null}}), &[]),
             (
                 "POST /networks/create",
                 "",

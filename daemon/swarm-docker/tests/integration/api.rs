@@ -15,7 +15,7 @@ async fn a_ping_has_the_version_and_the_state_of_the_swarm() {
         assert_eq!((answer.status, answer.text.as_str()), (200, text));
         assert_eq!(
             (answer.header("Api-Version"), answer.header("Swarm")),
-            ("1.55", "inactive")
+            ("1.57", "inactive")
         );
         assert_eq!(
             (
@@ -48,7 +48,7 @@ async fn every_answer_has_the_api_version() {
     ] {
         assert_eq!(
             daemon.get(path).await.header("Api-Version"),
-            "1.55",
+            "1.57",
             "{path}"
         );
     }
@@ -60,7 +60,7 @@ async fn unsupported_versions_are_refused() {
     let daemon = Daemon::start().await;
     assert_eq!(daemon.get("/v1.24/info").await.status, 200);
     assert_eq!(
-        daemon.get("/v1.55/networks?filters=%7B%7D").await.status,
+        daemon.get("/v1.57/networks?filters=%7B%7D").await.status,
         200
     );
     let old = daemon.get("/v1.23/info").await;
@@ -69,10 +69,10 @@ async fn unsupported_versions_are_refused() {
         old.message()
             .starts_with("client version 1.23 is too old. Minimum supported API version is 1.24")
     );
-    let new = daemon.get("/v1.56/info").await;
+    let new = daemon.get("/v1.58/info").await;
     assert_eq!(
         new.message(),
-        "client version 1.56 is too new. Maximum supported API version is 1.55"
+        "client version 1.58 is too new. Maximum supported API version is 1.57"
     );
 }
 
@@ -87,8 +87,8 @@ async fn the_version_names_this_program() {
             .unwrap()
             .contains("not Docker")
     );
-    assert_eq!(version["ApiVersion"], "1.55");
-    let number = format!("29.7.0+swarm.{}", daemon.node.config().version);
+    assert_eq!(version["ApiVersion"], "1.57");
+    let number = format!("29.10.0+swarm.{}", daemon.node.config().version);
     assert_eq!(version["Version"], number);
     for field in recorded("version", "/version").as_object().unwrap().keys() {
         assert!(version.get(field).is_some(), "{field}");

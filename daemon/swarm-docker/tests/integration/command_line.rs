@@ -31,7 +31,7 @@ async fn the_docker_command_works_outside_of_a_swarm() {
     assert!(version.status.success(), "{version:?}");
     assert!(text(&version.stdout).contains("not Docker"), "{version:?}");
     assert!(
-        text(&version.stdout).contains("1.55 (minimum version 1.24)"),
+        text(&version.stdout).contains("1.57 (minimum version 1.24)"),
         "{version:?}"
     );
 

@@ -54,6 +54,16 @@ fn requests_keep_their_meaning(engine: &str) {
         expect_error(&node, annotate, "Annotations is not supported");
     }
 
+    expect_error(&node, "docker ps --filter annotation=team", "filter");
+    node.sh(r#"curl -sS --unix-socket /run/swarm-bin.sock -H 'Content-Type: application/json' \
+         -d '{"Image": "busybox", "HostConfig": {"Umask": 0}}' http://docker/v1.57/containers/create |
+         grep 'Umask is not supported'"#);
+    expect_error(
+        &node,
+        "docker network create -d weave old",
+        "use the driver overlay",
+    );
+
     node.sh("docker volume prune -f --all --filter label=old");
     assert_eq!(node.sh("docker volume ls -q"), "database");
 

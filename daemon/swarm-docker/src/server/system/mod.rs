@@ -122,7 +122,7 @@ fn arch() -> &'static str {
 }
 
 /// A release of Docker that has [`MAX_API_VERSION`].
-const DOCKER_RELEASE: &str = "29.7.0";
+const DOCKER_RELEASE: &str = "29.10.0";
 
 const PLATFORM: &str =
     "swarm-docker (a swarm node in Rust behind the Docker Engine API; not Docker)";
