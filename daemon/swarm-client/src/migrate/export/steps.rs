@@ -63,7 +63,15 @@ pub(super) async fn remaining(
         );
     }
 
-    if !swarm.is_docker {
+    if swarm.is_docker {
+        // Docker can leave the DNAT rules of its published ports behind, and they would take precedence over ours.
+        for Node { host, .. } in &nodes {
+            leave += &on(
+                host,
+                shell!("iptables -t nat -F DOCKER-INGRESS 2> /dev/null || true"),
+            );
+        }
+    } else {
         leave += &remove_engine_networks(snapshot);
     }
 
