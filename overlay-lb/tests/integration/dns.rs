@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use overlay_lb::Protocol;
 use overlay_lb::swarm::dns::{
     Answer, Kind, Query, QueryError, Question, ResponseCode, TASK_TTL_S, VIP_TTL_S, answer,
-    answer_without_upstream,
+    answer_without_upstream, without_cookie,
 };
 use overlay_lb::swarm::{Endpoint, NamedPort, Phase, Service, View};
 
@@ -706,6 +706,32 @@ fn only_answers_to_the_query_count() {
         None,
         "a query"
     );
+}
+
+#[test]
+fn only_the_cookie_is_removed_and_not_from_a_signed_or_malformed_packet() {
+    let with_options = |options: &[&[u8]]| {
+        let options = options.concat();
+        let mut packet = packet("example.com", A, Some(1232));
+        *packet.last_mut().unwrap() = u8::try_from(options.len()).unwrap();
+        [packet, options].concat()
+    };
+    let cookie = b"\0\x0a\0\x08a cookie";
+    let subnet = b"\0\x08\0\x04\0\x01\0\0";
+    let padding = b"\0\x0c\0\0";
+
+    let query = with_options(&[subnet, cookie, padding]);
+    assert_eq!(without_cookie(&query), with_options(&[subnet, padding]));
+    assert_eq!(without_cookie(&with_options(&[cookie])), with_options(&[]));
+
+    for len in 0..query.len() {
+        assert_eq!(without_cookie(&query[..len]), &query[..len]);
+    }
+
+    let mut signed = query;
+    signed[11] = 2;
+    signed.extend(b"\0\0\xfa\0\xff\0\0\0\0\0\0");
+    assert_eq!(without_cookie(&signed), signed);
 }
 
 /// The type of records with IPv4 addresses.

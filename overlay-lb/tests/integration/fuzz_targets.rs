@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use overlay_lb::swarm::dns::{Answer, Query, ResponseCode, answer};
+use overlay_lb::swarm::dns::{Answer, Query, ResponseCode, answer, without_cookie};
 use overlay_lb::swarm::{Endpoint, NamedPort, Phase, View};
 use overlay_lb::{Backend, Balancer, Config, Flow, Health, Outcome, Policy, Protocol, Verdict};
 
 /// Answers the data as a DNS packet.
 pub fn query(data: &[u8]) {
+    let forwarded = without_cookie(data);
+    assert_eq!(Query::parse(&forwarded).is_ok(), Query::parse(data).is_ok());
+
     let query = match Query::parse(data) {
         Ok(query) => query,
         Err(error) => {

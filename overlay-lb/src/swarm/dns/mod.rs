@@ -27,10 +27,13 @@
 //! without a ready task is only returned if nothing that runs has the name. The real name of a
 //! [declared](View::insert_service) service never leads to a container in another network.
 //!
-//! [`Query`] parses requests and builds responses; the caller provides the sockets.
+//! [`Query`] parses requests and builds responses; the caller provides the sockets. What it forwards must pass
+//! through [`without_cookie`].
 
+mod cookie;
 mod query;
 
+pub use cookie::without_cookie;
 pub use query::{Query, QueryError, ResponseCode};
 
 use alloc::{

@@ -75,10 +75,10 @@ pub enum ResponseCode {
 
 /// The fixed fields of a packet.
 #[derive(Clone, Copy, Debug)]
-struct Header {
+pub(super) struct Header {
     id: [u8; 2],
     flags: [u8; 2],
-    questions: u16,
+    pub(super) questions: u16,
     answers: u16,
     authorities: u16,
     additional: u16,
@@ -93,7 +93,15 @@ struct Reply {
     has_edns: bool,
 }
 
-struct Reader<'p>(&'p [u8]);
+/// The part of a packet that has not been read yet.
+pub(super) struct Reader<'p>(pub(super) &'p [u8]);
+
+/// A resource record, without its name and TTL.
+pub(super) struct Record<'p> {
+    pub(super) record_type: u16,
+    class: u16,
+    pub(super) data: &'p [u8],
+}
 
 /// The UDP response size limit for clients without EDNS.
 const MIN_UDP_LEN: u16 = 512;
@@ -102,7 +110,7 @@ const MAX_LABEL_LEN: usize = 63;
 const MAX_NAME_LEN: usize = 255;
 /// Our EDNS record: the root name, type 41, UDP payloads of up to 4,096 bytes, no options.
 const OPT_RECORD: [u8; 11] = [0, 0, 41, 0x10, 0, 0, 0, 0, 0, 0, 0];
-const OPT: u16 = 41;
+pub(super) const OPT: u16 = 41;
 /// Length of a record without its data.
 const RECORD_HEADER_LEN: usize = 12;
 /// A compression pointer to the name in the question.
@@ -150,21 +158,13 @@ impl Query {
         let section = body.get(..body.len() - reader.0.len())?.to_vec();
 
         // The EDNS record may follow other records, so walk through all of them.
-        let records = u32::from(header.answers)
-            + u32::from(header.authorities)
-            + u32::from(header.additional);
         let mut edns_len = None;
-        for _ in 0..records {
-            reader.skip_name()?;
-            let record_type = reader.number()?;
-            let class = reader.number()?;
-            let _ttl = reader.take(4)?;
-            let data_len = reader.number()?;
-            reader.take(data_len.into())?;
+        for _ in 0..header.records() {
+            let record = reader.record()?;
 
             // The class of an OPT record is the client's UDP payload size (RFC 6891 §6.1.2).
-            if record_type == OPT {
-                edns_len = Some(class);
+            if record.record_type == OPT {
+                edns_len = Some(record.class);
             }
         }
 
@@ -323,7 +323,7 @@ impl Kind {
 impl Header {
     const LEN: usize = 12;
 
-    fn parse(packet: &[u8]) -> Option<(Self, &[u8])> {
+    pub(super) fn parse(packet: &[u8]) -> Option<(Self, &[u8])> {
         let (fields, body) = packet.split_first_chunk::<{ Self::LEN }>()?;
         let [id, flags, questions, answers, authorities, additional] = *fields.as_chunks().0 else {
             return None;
@@ -338,6 +338,11 @@ impl Header {
             additional: u16::from_be_bytes(additional),
         };
         Some((header, body))
+    }
+
+    /// The number of records in all sections after the question.
+    pub(super) fn records(self) -> u32 {
+        u32::from(self.answers) + u32::from(self.authorities) + u32::from(self.additional)
     }
 
     fn to_bytes(self) -> [u8; Self::LEN] {
@@ -436,7 +441,7 @@ impl Reply {
 }
 
 impl<'p> Reader<'p> {
-    fn take(&mut self, len: usize) -> Option<&'p [u8]> {
+    pub(super) fn take(&mut self, len: usize) -> Option<&'p [u8]> {
         let (taken, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
         Some(taken)
@@ -446,7 +451,7 @@ impl<'p> Reader<'p> {
         self.take(1)?.first().copied()
     }
 
-    fn number(&mut self) -> Option<u16> {
+    pub(super) fn number(&mut self) -> Option<u16> {
         let bytes = self.take(2)?.first_chunk()?;
         Some(u16::from_be_bytes(*bytes))
     }
@@ -481,7 +486,21 @@ impl<'p> Reader<'p> {
         }
     }
 
-    fn skip_name(&mut self) -> Option<()> {
+    pub(super) fn record(&mut self) -> Option<Record<'p>> {
+        self.skip_name()?;
+        let record_type = self.number()?;
+        let class = self.number()?;
+        let _ttl = self.take(4)?;
+        let data_len = self.number()?;
+
+        Some(Record {
+            record_type,
+            class,
+            data: self.take(data_len.into())?,
+        })
+    }
+
+    pub(super) fn skip_name(&mut self) -> Option<()> {
         loop {
             match self.byte()? {
                 0 => return Some(()),
