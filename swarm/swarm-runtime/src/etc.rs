@@ -5,11 +5,11 @@
 //! task therefore gets its own `/etc` on a tmpfs, whose other entries point to the host's. We cannot use overlayfs,
 //! because it would hide mounts below `/etc` and does not support changes to its lower layer.
 
-use std::{fs, io, net::IpAddr, os::unix::fs::symlink, path::Path};
+use std::{fs, io, os::unix::fs::symlink, path::Path};
 
 use overlay_linux::{
     mount::bind,
-    resolv_conf::{ResolvConf, Setting},
+    resolv_conf::{DnsServer, ResolvConf, Setting},
     untrusted_file,
 };
 
@@ -55,7 +55,7 @@ pub(crate) fn mount(task_dir: &Path, scratch: &Path) -> io::Result<()> {
 }
 
 /// Replaces the `nameserver` lines of the `resolv.conf` in `dir`, and keeps all others.
-pub(crate) fn set_dns_servers(dir: &Path, servers: &[IpAddr]) -> io::Result<()> {
+pub(crate) fn set_dns_servers(dir: &Path, servers: &[DnsServer]) -> io::Result<()> {
     let path = dir.join("resolv.conf");
     let old = untrusted_file::read(&path)?;
 

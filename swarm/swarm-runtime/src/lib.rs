@@ -64,7 +64,7 @@ pub use helper_process::run_helper_process;
 pub use launch::{LaunchSpec, NetworkDefinition, TaskFile};
 pub use logs::{LogEntry, LogOptions, LogReader, Stream};
 pub use name_defaults::NameDefaults;
-pub use overlay_linux::netns::NetNs;
+pub use overlay_linux::{netns::NetNs, resolv_conf::DnsServer};
 pub use process::{ProcessRuntime, container_id as process_container_id};
 pub use status::EngineStatus;
 pub use swarm_state::object::ExitCause;

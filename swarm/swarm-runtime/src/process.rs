@@ -5,7 +5,6 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io,
-    net::IpAddr,
     os::fd::{AsFd, AsRawFd},
     path::PathBuf,
     process::Stdio,
@@ -18,7 +17,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use overlay_linux::{netns::NetNs, process::inherit_only_stdio};
+use overlay_linux::{netns::NetNs, process::inherit_only_stdio, resolv_conf::DnsServer};
 use swarm_io::{blocking, files::LoadError};
 use swarm_state::{object::ExitCause, spec::BuiltInImage};
 use tokio::{
@@ -397,7 +396,7 @@ impl TaskRuntime for ProcessRuntime {
     fn set_dns_servers<'a>(
         &'a self,
         task: &'a str,
-        servers: Vec<IpAddr>,
+        servers: Vec<DnsServer>,
     ) -> BoxFuture<'a, io::Result<()>> {
         let dir = self.dir(task);
         blocking(move || etc::set_dns_servers(dir.path(), &servers)).boxed()

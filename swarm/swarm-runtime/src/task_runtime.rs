@@ -1,7 +1,7 @@
 use std::{fmt, io, net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, FutureExt, pending, ready};
-use overlay_linux::netns::NetNs;
+use overlay_linux::{netns::NetNs, resolv_conf::DnsServer};
 use swarm_io::engine::EngineError;
 pub use swarm_state::object::TaskExit;
 use swarm_state::spec::HealthCheck;
@@ -367,7 +367,7 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
     fn set_dns_servers<'a>(
         &'a self,
         _task: &'a str,
-        _servers: Vec<IpAddr>,
+        _servers: Vec<DnsServer>,
     ) -> BoxFuture<'a, io::Result<()>> {
         ready(Ok(())).boxed()
     }

@@ -30,7 +30,7 @@ use std::{
     sync::Arc,
 };
 
-use overlay_linux::keeper::SocketKeeper;
+use overlay_linux::{keeper::SocketKeeper, resolv_conf::DnsServer};
 use tokio::{
     sync::watch,
     task::{AbortHandle, JoinSet},
@@ -87,7 +87,7 @@ pub(crate) struct DnsClient {
 pub(crate) struct DnsServers {
     running: BTreeMap<ServerId, RunningServer>,
     keeper: SocketKeeper,
-    host_servers: watch::Sender<Vec<IpAddr>>,
+    host_servers: watch::Sender<Vec<DnsServer>>,
     dedicated_ports: DedicatedPorts,
     probes: Arc<dyn Probes>,
 }
@@ -196,7 +196,7 @@ impl RunningServer {
         &mut self,
         client: DnsClient,
         config: &Config,
-        host: &watch::Sender<Vec<IpAddr>>,
+        host: &watch::Sender<Vec<DnsServer>>,
     ) {
         if client != self.client {
             self.upstreams
@@ -210,7 +210,7 @@ impl DnsClient {
     fn upstreams(
         &self,
         config: &Config,
-        host: &watch::Sender<Vec<IpAddr>>,
+        host: &watch::Sender<Vec<DnsServer>>,
         limits: &Arc<Limits>,
     ) -> Upstreams {
         let in_namespace = self.namespace_servers.iter().copied();
@@ -223,22 +223,16 @@ impl DnsClient {
         }
     }
 
-    fn external_servers(&self, config: &Config, host: &watch::Sender<Vec<IpAddr>>) -> External {
+    fn external_servers(&self, config: &Config, host: &watch::Sender<Vec<DnsServer>>) -> External {
         if let Some(own) = &self.upstream_servers {
             return External::Own(own.clone());
         }
 
         let servers = if let Some(configured) = &config.dns_servers {
             // Configured servers never change, so the sender can be dropped right away.
-            watch::channel(configured.clone()).1
+            watch::channel(configured.iter().copied().map(DnsServer::from).collect()).1
         } else {
-            // A new workload must not have to wait for the next poll. After an error, the known servers stay.
-            if let Ok(current) = host_servers()
-                && (!current.is_empty() || host.is_closed())
-            {
-                host.send_replace(current);
-            }
-            host.subscribe()
+            host::subscribe(host)
         };
         let except = self.own_addresses.clone();
         External::Host { servers, except }

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use overlay_linux::netns::NetNs;
+use overlay_linux::{netns::NetNs, resolv_conf::DnsServer};
 use socket2::{Domain, Socket, Type};
 use tokio::task::spawn_blocking;
 
@@ -32,6 +32,14 @@ impl Upstream {
     pub(crate) const fn new(addr: IpAddr, origin: Origin) -> Self {
         let addr = SocketAddr::new(addr, DNS_PORT);
         Self { addr, origin }
+    }
+
+    /// One of the host's servers, or `None` while the interface that leads to it is missing.
+    pub(super) fn of_host(server: &DnsServer) -> Option<Self> {
+        Some(Self {
+            addr: server.socket_addr()?,
+            origin: Origin::Host,
+        })
     }
 
     /// Describes the DNS server of another network that the namespace is in. Our queries use a

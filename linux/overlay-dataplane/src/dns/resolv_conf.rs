@@ -2,14 +2,14 @@
 
 use std::{io, net::IpAddr};
 
-use overlay_linux::resolv_conf::ResolvConf;
+use overlay_linux::resolv_conf::{DnsServer, ResolvConf, for_workload};
 
 use super::SERVER_ADDR;
 
 /// Generates the contents of a workload's `/etc/resolv.conf`.
 ///
 /// If `search` is empty, the host's search domains are used; pass `.` for none at all. Unless
-/// `options` sets `ndots`, `ndots:0` is added so that cluster names are tried before the search
+/// `options` has a valid `ndots`, `ndots:0` is added so that cluster names are tried before the search
 /// domains.
 ///
 /// ```
@@ -30,25 +30,19 @@ pub fn resolv_conf(search: &[String], options: &[String]) -> io::Result<String> 
     if search.is_empty() {
         search = ResolvConf::of_host()?.search;
     }
-    search.retain(|domain| domain != ".");
-
-    let mut options = options.to_vec();
-    if !options.iter().any(|option| option.starts_with("ndots:")) {
-        options.push("ndots:0".to_owned());
-    }
-
-    let mut text = format!("nameserver {SERVER_ADDR}\n");
-    if !search.is_empty() {
-        text += &format!("search {}\n", search.join(" "));
-    }
-    Ok(text + &format!("options {}\n", options.join(" ")))
+    Ok(for_workload(&[SERVER_ADDR.into()], &search, options))
 }
 
-/// The DNS servers in the host's `/etc/resolv.conf`. Like the C library, it uses the first three.
+/// The DNS servers in the host's `/etc/resolv.conf`. Like the C library, it uses the first three. Link-local
+/// servers such as `fe80::1%eth0` are left out, because an [`IpAddr`] cannot name their interface.
 ///
 /// # Errors
 ///
 /// The host's file exists but cannot be read.
 pub fn host_servers() -> io::Result<Vec<IpAddr>> {
-    Ok(ResolvConf::of_host()?.servers)
+    let servers = ResolvConf::of_host()?.servers;
+    Ok(servers
+        .iter()
+        .filter_map(DnsServer::unscoped_addr)
+        .collect())
 }

@@ -17,8 +17,8 @@ use futures_util::{
     FutureExt,
     stream::{FuturesUnordered, StreamExt},
 };
-use overlay_lb::swarm::dns::{Query, ResponseCode};
-use overlay_linux::netns::NetNs;
+use overlay_lb::swarm::dns::{Query, ResponseCode, without_cookie};
+use overlay_linux::{netns::NetNs, resolv_conf::DnsServer};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpSocket,
@@ -26,11 +26,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    limits::Limits,
-    origin::{Origin, Upstream},
-    probes::Prober,
-};
+use super::{limits::Limits, origin::Upstream, probes::Prober};
 
 /// The head start that each server has over the next. The third still gets a turn before the timeout.
 const UPSTREAM_STAGGER: Duration = Duration::from_millis(1500);
@@ -58,7 +54,7 @@ pub(super) enum External {
     Own(Vec<Upstream>),
     /// The host's current servers, except for the workload itself.
     Host {
-        servers: watch::Receiver<Vec<IpAddr>>,
+        servers: watch::Receiver<Vec<DnsServer>>,
         except: Vec<IpAddr>,
     },
 }
@@ -71,8 +67,8 @@ impl External {
                 let servers = servers.borrow();
                 servers
                     .iter()
-                    .filter(|server| !except.contains(server))
-                    .map(|addr| Upstream::new(*addr, Origin::Host))
+                    .filter_map(Upstream::of_host)
+                    .filter(|server| !except.contains(&server.addr.ip()))
                     .collect()
             }
         }
@@ -80,8 +76,8 @@ impl External {
 }
 
 impl Upstreams {
-    /// Forwards `packet`, the raw form of `query`. Returns the first usable response, or failing
-    /// that the last error response, or `None` if no server responds.
+    /// Forwards `packet`, the raw form of `query`. Returns the first conclusive response, or `None`
+    /// if no server has one.
     pub(super) async fn forward(&self, query: &Query, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
         // Ask the namespace's servers first rather than concurrently, because an external server
         // could win the race with NXDOMAIN for a name that only they can resolve.
@@ -92,15 +88,9 @@ impl Upstreams {
             return local;
         }
 
-        // If the external servers have no conclusive answer either, prefer the namespace's NXDOMAIN
-        // to their error.
+        // If the external servers have no conclusive answer either, the namespace's NXDOMAIN stands.
         let external = ask(self, &self.external.current(), query, packet, udp).await;
-        let code = external.as_ref().and_then(|answer| query.code_in(answer));
-        if code.is_some_and(is_final) {
-            external
-        } else {
-            local.or(external)
-        }
+        external.or(local)
     }
 
     /// Queries the servers inside the namespace, and returns the response if it is conclusive.
@@ -110,11 +100,7 @@ impl Upstreams {
         packet: &[u8],
         udp: bool,
     ) -> Option<Vec<u8>> {
-        let answer = ask(self, &self.in_namespace, query, packet, udp).await?;
-        query
-            .code_in(&answer)
-            .is_some_and(is_final)
-            .then_some(answer)
+        ask(self, &self.in_namespace, query, packet, udp).await
     }
 
     async fn exchange(&self, upstream: &Upstream, packet: &[u8], udp: bool) -> io::Result<Vec<u8>> {
@@ -142,7 +128,7 @@ fn may_be_external(query: &Query, answer: &[u8]) -> bool {
     query.code_in(answer) == Some(ResponseCode::NxDomain) && !name.ends_with(PODMAN_DOMAIN)
 }
 
-/// Returns the conclusive response of the earliest server that has one, or else the last error response.
+/// Returns the conclusive response of the earliest server that has one.
 async fn ask(
     upstreams: &Upstreams,
     servers: &[Upstream],
@@ -150,11 +136,12 @@ async fn ask(
     packet: &[u8],
     udp: bool,
 ) -> Option<Vec<u8>> {
+    let packet = without_cookie(packet);
+
     let mut unasked = servers.iter().enumerate();
     let mut exchanges = FuturesUnordered::new();
     let mut pending = BTreeSet::new();
     let mut conclusive = BTreeMap::new();
-    let mut failure = None;
 
     let _ = timeout(QUERY_TIMEOUT, async {
         loop {
@@ -166,7 +153,7 @@ async fn ask(
                 }
             } else if let Some((position, upstream)) = unasked.next() {
                 pending.insert(position);
-                let exchanged = upstreams.exchange(upstream, packet, udp);
+                let exchanged = upstreams.exchange(upstream, &packet, udp);
                 exchanges.push(exchanged.map(move |answer| (position, answer)));
             }
 
@@ -179,21 +166,17 @@ async fn ask(
             };
             pending.remove(&position);
 
-            let Ok(answer) = exchanged else {
-                continue;
-            };
-            match query.code_in(&answer) {
-                Some(code) if is_final(code) => {
-                    conclusive.insert(position, answer);
-                }
-                Some(_) => failure = Some(answer),
-                None => {}
+            if let Ok(answer) = exchanged
+                && query.code_in(&answer).is_some_and(is_final)
+            {
+                conclusive.insert(position, answer);
             }
         }
     })
     .await;
 
-    conclusive.into_values().next().or(failure)
+    let answer = conclusive.into_values().next()?;
+    Some(without_cookie(&answer).into_owned())
 }
 
 /// Whether a response is conclusive. After `SERVFAIL` or `REFUSED`, another server may do better.

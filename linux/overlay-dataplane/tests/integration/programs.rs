@@ -176,6 +176,14 @@ pub(crate) fn shell(netns: &NetNs, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Gives the test and its programs another `/etc/resolv.conf`, which changes along with the returned file.
+pub(crate) fn replace_resolv_conf(text: &str) -> tempfile::NamedTempFile {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    overlay_linux::mount::bind(file.path(), "/etc/resolv.conf".as_ref()).unwrap();
+    file
+}
+
 pub(crate) fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }

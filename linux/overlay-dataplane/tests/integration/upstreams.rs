@@ -1,13 +1,23 @@
 //! Which queries are forwarded, from where, and whose answer counts.
 
-use std::{collections::BTreeSet, net::UdpSocket, sync::Arc, thread, time::Duration};
+use std::{
+    collections::BTreeSet,
+    io::{Read, Write},
+    net::{TcpListener, UdpSocket},
+    sync::{Arc, mpsc},
+    thread,
+    time::Duration,
+};
 
 use overlay_dataplane::{AccessPolicy, NetNs, NetworkKind, Service, Workload, dns::SERVER_ADDR};
+use test_harness::wait_until;
 
 use crate::{
     cluster::Cluster,
     dns::{exchange, lookup, query, try_exchange},
-    programs::{answer_timeout, ip, shell, udp_socket},
+    programs::{
+        add_neighbour, answer_timeout, connect, ip, replace_resolv_conf, shell, udp_socket,
+    },
 };
 
 #[test(namespaces, programs("ip"))]
@@ -132,6 +142,87 @@ fn a_response_that_is_too_long_to_pass_on_is_marked_as_truncated() {
     assert_eq!(response[2] & 0x02, 0x02);
 }
 
+#[test(namespaces, programs("ip"))]
+fn the_host_may_have_a_link_local_server_or_none_listed() {
+    let resolv_conf = replace_resolv_conf("");
+    let mut cluster = Cluster::new(1);
+    cluster.restart_plane_with(0, |config| {
+        config.dns_servers = None;
+        config.check_interval = Duration::from_millis(100);
+    });
+    cluster.add_network(1, |_| {});
+    let client = cluster.add_workload(0, 11, &[1], None);
+    let host = cluster.hosts[0].netns();
+
+    shell(host, "ip link set lo up");
+    serve(host, "127.0.0.1", &["loopback"], Duration::ZERO);
+    assert_eq!(ask(&client, "loopback.test", A), Reply::Forwarded);
+
+    // The interface does not exist yet when the file names it, and has another index the second time.
+    std::fs::write(&resolv_conf, "nameserver fe80::53%wan0\n").unwrap();
+    wait_until("the file is read again", TIMEOUT, || {
+        ask(&client, "loopback.test", A) == Reply::Failure
+    });
+    for _ in 0..2 {
+        let router = add_neighbour(host, "wan0");
+        shell(host, "ip addr add fe80::10/64 dev wan0 nodad");
+        shell(&router, "ip addr add fe80::53/64 dev wan0 nodad");
+        serve(&router, "::", &["router"], Duration::ZERO);
+        serve_tcp(&router, "::", <[u8]>::to_vec);
+
+        wait_until("the router answers", TIMEOUT, || {
+            ask(&client, "router.test", A) == Reply::Forwarded
+        });
+        let response = exchange_tcp(&client, &query(1, &["router", "test"]));
+        assert_eq!(response[3] & 0xf, 0);
+        shell(host, "ip link del wan0");
+    }
+}
+
+#[test(namespaces)]
+fn a_cookie_is_forwarded_in_neither_direction() {
+    let (cluster, client) = cluster_with_client();
+    let with_options = |options: &[u8]| {
+        let mut packet = query(1, &["example", "test"]);
+        packet[11] = 1;
+        packet.extend(b"\0\0\x29\x04\xd0\0\0\0\0\0");
+        packet.push(u8::try_from(options.len()).unwrap());
+        [&packet, options].concat()
+    };
+    let plain = with_options(b"");
+    let with_cookie = with_options(b"\0\x0a\0\x08a cookie");
+
+    let (sender, received) = mpsc::channel();
+    let response = with_cookie.clone();
+    let answer = move |query: &[u8]| {
+        sender.send(query.to_vec()).unwrap();
+        response.clone()
+    };
+    serve_udp(&cluster.client, "192.0.2.99", answer.clone());
+    serve_tcp(&cluster.client, "192.0.2.99", answer);
+
+    let socket = udp_socket(&client, SERVER_ADDR.into(), 53);
+    for response in [
+        exchange(&socket, &with_cookie),
+        exchange_tcp(&client, &with_cookie),
+    ] {
+        assert_eq!(received.try_recv().unwrap(), plain);
+        assert_eq!(response[3..], plain[3..]);
+    }
+}
+
+#[test(namespaces)]
+fn the_client_gets_servfail_if_all_servers_refuse() {
+    let (cluster, client) = cluster_with_client();
+    serve_udp(&cluster.client, "192.0.2.99", |query| {
+        let mut response = query.to_vec();
+        response[3] = 5;
+        response
+    });
+
+    assert_eq!(ask(&client, "example.test", A), Reply::Failure);
+}
+
 /// musl asks for both at once. By chance, this fails once in 2^39 runs.
 #[test(namespaces)]
 fn a_client_that_also_asks_for_ipv6_addresses_gets_each_replica_first() {
@@ -197,6 +288,54 @@ fn serve(netns: &NetNs, addr: &str, labels: &'static [&str], delay: Duration) {
     });
 }
 
+/// Sends what `answer` makes of each query, with the flag of a response.
+fn serve_udp(netns: &NetNs, addr: &str, answer: impl Fn(&[u8]) -> Vec<u8> + Send + 'static) {
+    let socket = netns.run(|| UdpSocket::bind((addr, 53))).unwrap().unwrap();
+    thread::spawn(move || {
+        let mut buffer = [0; 512];
+        while let Ok((len, client)) = socket.recv_from(&mut buffer) {
+            let mut response = answer(&buffer[..len]);
+            response[2] |= 0x80;
+            socket.send_to(&response, client).unwrap();
+        }
+    });
+}
+
+/// Like [`serve_udp`], for one query per connection.
+fn serve_tcp(netns: &NetNs, addr: &str, answer: impl Fn(&[u8]) -> Vec<u8> + Send + 'static) {
+    let listener = netns
+        .run(|| TcpListener::bind((addr, 53)))
+        .unwrap()
+        .unwrap();
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let mut response = answer(&read_message(&stream));
+            response[2] |= 0x80;
+            write_message(&stream, &response);
+        }
+    });
+}
+
+fn exchange_tcp(netns: &NetNs, query: &[u8]) -> Vec<u8> {
+    let stream = connect(netns, SERVER_ADDR.into(), 53).unwrap();
+    stream.set_read_timeout(Some(2 * answer_timeout())).unwrap();
+    write_message(&stream, query);
+    read_message(&stream)
+}
+
+fn write_message(mut stream: impl Write, message: &[u8]) {
+    let len = u16::try_from(message.len()).unwrap().to_be_bytes();
+    stream.write_all(&[&len, message].concat()).unwrap();
+}
+
+fn read_message(mut stream: impl Read) -> Vec<u8> {
+    let mut len = [0; 2];
+    stream.read_exact(&mut len).unwrap();
+    let mut message = vec![0; u16::from_be_bytes(len).into()];
+    stream.read_exact(&mut message).unwrap();
+    message
+}
+
 fn ask(netns: &NetNs, name: &str, kind: u8) -> Reply {
     let mut packet = query(1, &Vec::from_iter(name.split('.')));
     let kind_at = packet.len() - 3;
@@ -216,6 +355,7 @@ fn ask(netns: &NetNs, name: &str, kind: u8) -> Reply {
     }
 }
 
+const TIMEOUT: Duration = Duration::from_secs(30);
 const FORWARDED: u8 = 0xff;
 const A: u8 = 1;
 const TXT: u8 = 16;

@@ -11,7 +11,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use overlay_linux::resolv_conf::ResolvConf;
+use overlay_linux::resolv_conf::{DnsServer, ResolvConf};
 use swarm_io::blocking;
 
 use super::{
@@ -113,7 +113,12 @@ fn defaults_in(mut conf: ResolvConf) -> NameDefaults {
     }
 
     NameDefaults {
-        servers: conf.servers,
+        // The engine's servers are asked from inside a task, where the host's interfaces do not exist.
+        servers: conf
+            .servers
+            .iter()
+            .filter_map(DnsServer::unscoped_addr)
+            .collect(),
         search: conf.search,
         options: conf.options,
         host_gateway: Vec::new(),

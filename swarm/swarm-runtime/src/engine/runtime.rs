@@ -3,13 +3,12 @@
 use std::{
     collections::BTreeMap,
     io,
-    net::IpAddr,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures_util::future::{BoxFuture, FutureExt};
-use overlay_linux::netns::NetNs;
+use overlay_linux::{netns::NetNs, resolv_conf::DnsServer};
 use swarm_io::{Alarm, TaskGroup, blocking};
 use swarm_state::spec::BuiltInImage;
 use tokio::{sync::OnceCell, time::timeout};
@@ -433,7 +432,7 @@ impl TaskRuntime for EngineRuntime {
     fn set_dns_servers<'a>(
         &'a self,
         task: &'a str,
-        servers: Vec<IpAddr>,
+        servers: Vec<DnsServer>,
     ) -> BoxFuture<'a, io::Result<()>> {
         async move {
             let Some(container) = self.container(task).await else {

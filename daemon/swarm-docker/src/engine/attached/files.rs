@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use overlay_linux::resolv_conf::Setting;
+use overlay_linux::resolv_conf::for_workload;
 use overlay_linux::untrusted_file::{self, overwrite};
 use swarm_io::files;
 use swarm_node::AttachmentStatus;
@@ -110,28 +110,14 @@ pub(super) async fn create_missing(dir: &Path, record: &Record) -> Result<(), Ap
 
 fn resolv_conf(record: &Record, servers: &[IpAddr], defaults: &NameDefaults) -> String {
     let host = record.settings().host_config;
-    let mut content = Setting::Servers.replace("", servers);
-
-    // `--dns-search .` means none.
-    let mut search = own_or(&host.dns_search, &defaults.search);
-    search.retain(|domain| *domain != ".");
-    if !search.is_empty() {
-        let _ = writeln!(content, "search {}", search.join(" "));
-    }
-
-    // Docker sets `ndots:0` too, so that service names are looked up before the search domains are tried.
-    let mut options = own_or(&host.dns_options, &defaults.options);
-    if !options.iter().any(|option| option.starts_with("ndots:")) {
-        options.push("ndots:0");
-    }
-    let _ = writeln!(content, "options {}", options.join(" "));
-    content
+    let search = own_or(&host.dns_search, &defaults.search);
+    let options = own_or(&host.dns_options, &defaults.options);
+    for_workload(servers, search, options)
 }
 
 /// The container's own list, or the engine's if that is empty.
-fn own_or<'a>(own: &'a [String], default: &'a [String]) -> Vec<&'a str> {
-    let list = if own.is_empty() { default } else { own };
-    list.iter().map(String::as_str).collect()
+const fn own_or<'a>(own: &'a [String], default: &'a [String]) -> &'a [String] {
+    if own.is_empty() { default } else { own }
 }
 
 fn hosts(

@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use nix::time::{ClockId, clock_gettime};
 use overlay_linux::process::ProcessId;
-use overlay_linux::resolv_conf::{ResolvConf, Setting};
+use overlay_linux::resolv_conf::{DnsServer, ResolvConf, Setting};
 use overlay_linux::untrusted_file::{self, overwrite};
 use swarm_api::ContainerDetails;
 use swarm_io::files;
@@ -25,7 +25,7 @@ pub(super) async fn take_over(
     dir: &Path,
     details: &ContainerDetails,
     attachments: &[AttachmentStatus],
-    mut of_engine: Vec<IpAddr>,
+    of_engine: Vec<IpAddr>,
 ) -> Result<(), ApiError> {
     let servers = Vec::from_iter(attachments.iter().map(|attachment| attachment.dns_server));
     let copy = dir.join(ORIGINAL);
@@ -41,8 +41,9 @@ pub(super) async fn take_over(
             original.as_ref() == Some(&present) || is_edited(path, pid) != Some(true);
 
         let content = if is_rewritten || !is_untouched {
-            of_engine.extend(ResolvConf::of_host()?.servers);
-            let is_replaced = |addr| is_ours(addr) || of_engine.contains(&addr);
+            let mut replaced = ResolvConf::of_host()?.servers;
+            replaced.extend(of_engine.into_iter().map(DnsServer::from));
+            let is_replaced = |server: &DnsServer| is_ours(server) || replaced.contains(server);
             replace_servers(&present, is_replaced, &servers)
         } else {
             // The engine's comments describe its own servers, so they are dropped with them.
@@ -78,14 +79,12 @@ pub(super) async fn hand_back(dir: &Path, details: &ContainerDetails) -> Result<
 
         // Docker only goes on managing a file that is exactly as it has left it.
         let listed = ResolvConf::parse(present).servers;
-        if listed.iter().copied().all(is_ours)
-            && other_settings(present) == other_settings(&original)
-        {
+        if listed.iter().all(is_ours) && other_settings(present) == other_settings(&original) {
             return overwrite(path, &original);
         }
 
         let mut servers = ResolvConf::parse(&original).servers;
-        servers.retain(|addr| is_ours(*addr) || !listed.contains(addr));
+        servers.retain(|server| is_ours(server) || !listed.contains(server));
         overwrite(path, &replace_servers(present, is_ours, &servers))?;
         files::sync::remove(&copy)
     });
@@ -100,23 +99,23 @@ pub(super) async fn engine_dns_servers(dir: &Path, details: &ContainerDetails) -
         Ok(_) | Err(_) => files::load(&dir.join(ORIGINAL)).await.unwrap_or_default(),
     };
 
-    ResolvConf::parse(&original.unwrap_or_default()).servers
+    let servers = ResolvConf::parse(&original.unwrap_or_default()).servers;
+    servers
+        .iter()
+        .filter_map(DnsServer::unscoped_addr)
+        .collect()
 }
 
 /// Puts `servers` in the place of the first server that `is_replaced` selects, and removes the other selected ones.
 pub(super) fn replace_servers(
     text: &str,
-    is_replaced: impl Fn(IpAddr) -> bool,
-    servers: &[IpAddr],
+    is_replaced: impl Fn(&DnsServer) -> bool,
+    servers: &[impl ToString],
 ) -> String {
     let mut replacement = Some(Setting::Servers.replace("", servers));
     let mut result = String::new();
     for line in text.split_inclusive('\n') {
-        if ResolvConf::parse(line)
-            .servers
-            .into_iter()
-            .any(&is_replaced)
-        {
+        if ResolvConf::parse(line).servers.iter().any(&is_replaced) {
             result.extend(replacement.take());
         } else {
             result.push_str(line);
@@ -126,8 +125,8 @@ pub(super) fn replace_servers(
 }
 
 /// Whether an attachment can have this DNS address. The node gives out 32 of them, beginning with Docker's.
-pub(super) fn is_ours(addr: IpAddr) -> bool {
-    matches!(addr, IpAddr::V4(addr) if matches!(addr.octets(), [127, 0, 0, 11..=42]))
+pub(super) fn is_ours(server: &DnsServer) -> bool {
+    matches!(server.unscoped_addr(), Some(IpAddr::V4(addr)) if matches!(addr.octets(), [127, 0, 0, 11..=42]))
 }
 
 /// Whether the file has changed since the engine wrote it for the container with the process `pid`.

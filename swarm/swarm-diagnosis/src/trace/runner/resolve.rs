@@ -3,12 +3,12 @@
 
 use std::{
     io::{self, Read as _},
-    net::{IpAddr, SocketAddr, ToSocketAddrs as _},
+    net::{IpAddr, ToSocketAddrs as _},
     time::{Duration, Instant},
 };
 
 use overlay_dataplane::{ProbeAnnouncement, ProbeFlows, Protocol};
-use overlay_linux::resolv_conf::ResolvConf;
+use overlay_linux::resolv_conf::{DnsServer, ResolvConf};
 use socket2::{Domain, Socket, Type};
 use swarm_io::blocking;
 use swarm_state::TaskId;
@@ -38,7 +38,7 @@ struct Response {
 /// The settings of `resolv.conf`, after the environment has overridden them.
 #[derive(Debug)]
 struct Resolver {
-    servers: Vec<IpAddr>,
+    servers: Vec<DnsServer>,
     search: Vec<String>,
     ndots: usize,
     /// Whether the servers take turns at being asked first.
@@ -129,7 +129,7 @@ impl Resolver {
         let mut conf = ResolvConf::parse(resolv_conf).with_environment(environment);
         conf.search.truncate(MAX_DOMAINS);
         if conf.servers.is_empty() {
-            conf.servers.push([127, 0, 0, 1].into());
+            conf.servers.push(IpAddr::from([127, 0, 0, 1]).into());
         }
 
         Self {
@@ -163,10 +163,10 @@ impl Resolver {
 
     /// Returns the servers to ask, in order. With `options rotate`, the trace tests the order that can fail, in which
     /// the swarm's own server comes last.
-    fn servers(&self, swarm_server: Option<IpAddr>) -> Vec<IpAddr> {
+    fn servers(&self, swarm_server: Option<&DnsServer>) -> Vec<DnsServer> {
         let mut servers = self.servers.clone();
         if self.rotates {
-            servers.sort_by_key(|server| Some(*server) == swarm_server);
+            servers.sort_by_key(|server| Some(server) == swarm_server);
         }
         servers
     }
@@ -183,13 +183,14 @@ impl Resolver {
             return answer_of("/etc/hosts", listed);
         }
 
-        let servers = self.servers(swarm_server);
+        let swarm_server = swarm_server.map(DnsServer::from);
+        let servers = self.servers(swarm_server.as_ref());
         let deadline = clock::instant() + TIMEOUT;
         let mut resolution = Resolution::default();
         let mut events = Vec::new();
 
         'names: for candidate in self.candidates(name) {
-            for (index, &server) in servers.iter().enumerate() {
+            for (index, server) in servers.iter().enumerate() {
                 // A silent server must leave time for the next one.
                 let now = clock::instant();
                 let shares = u32::try_from(servers.len() - index).unwrap_or(1);
@@ -209,7 +210,7 @@ impl Resolver {
                         " for {candidate} (a search domain, with ndots:{})",
                         self.ndots
                     );
-                } else if Some(server) == swarm_server {
+                } else if Some(server) == swarm_server.as_ref() {
                     resolution.swarm_dns = if result.is_ok() {
                         SwarmDns::Responded
                     } else {
@@ -250,12 +251,14 @@ impl Resolver {
     reason = "a read returns at most the length of its buffer"
 )]
 fn ask(
-    server: IpAddr,
+    server: &DnsServer,
     name: &str,
     deadline: Instant,
     announce: &dyn Fn(ProbeFlows) -> ProbeAnnouncement,
 ) -> io::Result<Response> {
-    let server = SocketAddr::new(server, DNS_PORT);
+    let server = server
+        .socket_addr()
+        .ok_or(io::ErrorKind::NetworkUnreachable)?;
     let mut socket = Socket::new(Domain::for_address(server), Type::DGRAM, None)?;
     socket.connect(&server.into())?;
 
@@ -462,12 +465,13 @@ mod tests {
 
     #[test]
     fn if_the_servers_take_turns_the_swarms_own_is_asked_last() {
-        let swarm = IpAddr::from([127, 0, 0, 11]);
-        let other = IpAddr::from([192, 0, 2, 1]);
+        let swarm = DnsServer::from(IpAddr::from([127, 0, 0, 11]));
+        let other = DnsServer::from(IpAddr::from([192, 0, 2, 1]));
 
-        for (options, expected) in [("ndots:0", [swarm, other]), ("rotate", [other, swarm])] {
+        for (options, expected) in [("ndots:0", [&swarm, &other]), ("rotate", [&other, &swarm])] {
             let file = format!("nameserver {swarm}\nnameserver {other}\noptions {options}");
-            assert_eq!(Resolver::new(&file, &[]).servers(Some(swarm)), expected);
+            let servers = Resolver::new(&file, &[]).servers(Some(&swarm));
+            assert_eq!(Vec::from_iter(&servers), expected);
         }
     }
 

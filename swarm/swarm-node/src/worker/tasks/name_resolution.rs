@@ -3,7 +3,7 @@
 use std::{io, net::IpAddr, sync::Arc};
 
 use overlay_dataplane::{dns, health::Pace};
-use overlay_linux::resolv_conf::Setting;
+use overlay_linux::resolv_conf::{ResolvConf, Setting};
 use swarm_io::{blocking, is_new_failure, tick};
 use swarm_state::TaskId;
 
@@ -61,7 +61,7 @@ pub(super) async fn follow_host_servers(runtime: Arc<dyn TaskRuntime>, task: Tas
     let mut applied = Vec::new();
     loop {
         // The host's file is briefly empty while it is being rewritten.
-        if let Ok(servers) = blocking(dns::host_servers).await
+        if let Ok(ResolvConf { servers, .. }) = blocking(ResolvConf::of_host).await
             && !servers.is_empty()
             && servers != applied
         {
