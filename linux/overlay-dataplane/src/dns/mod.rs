@@ -30,6 +30,7 @@ use std::{
     sync::Arc,
 };
 
+use futures_util::future::BoxFuture;
 use overlay_linux::{keeper::SocketKeeper, resolv_conf::DnsServer};
 use tokio::{
     sync::watch,
@@ -61,6 +62,13 @@ const DNS_PORT: u16 = 53;
 /// skip them, because that server may have the same address as ours.
 const FORWARDER_ADDR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 10);
 
+/// What the servers need from the data plane that runs them.
+pub(crate) trait Driver: Probes {
+    /// Stops glibc from [sorting](crate::kernel::address_order) the IPv4 addresses of a name in the namespace with
+    /// this inode. The future ends when that has been done, and is `None` if there is nothing to do.
+    fn keep_address_order(&self, namespace: u64) -> Option<BoxFuture<'static, ()>>;
+}
+
 /// Where a server listens.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct ServerId {
@@ -89,7 +97,7 @@ pub(crate) struct DnsServers {
     keeper: SocketKeeper,
     host_servers: watch::Sender<Vec<DnsServer>>,
     dedicated_ports: DedicatedPorts,
-    probes: Arc<dyn Probes>,
+    driver: Arc<dyn Driver>,
 }
 
 #[derive(Debug)]
@@ -120,13 +128,13 @@ impl ServerId {
 }
 
 impl DnsServers {
-    pub(crate) fn new(keeper: &SocketKeeper, probes: Arc<dyn Probes>) -> Self {
+    pub(crate) fn new(keeper: &SocketKeeper, driver: Arc<dyn Driver>) -> Self {
         Self {
             running: BTreeMap::new(),
             keeper: keeper.clone(),
             host_servers: watch::Sender::default(),
             dedicated_ports: DedicatedPorts::default(),
-            probes,
+            driver,
         }
     }
 
@@ -162,7 +170,7 @@ impl DnsServers {
             let (upstreams, receiver) =
                 watch::channel(client.upstreams(config, &self.host_servers, &limits).into());
             let netns = Arc::clone(&client.netns);
-            let probes = Some(Arc::clone(&self.probes));
+            let driver = Some(Arc::clone(&self.driver));
             let task = server::start(
                 id,
                 netns,
@@ -170,7 +178,7 @@ impl DnsServers {
                 counters,
                 resolver(id),
                 receiver,
-                probes,
+                driver,
             );
             let server = RunningServer {
                 client,

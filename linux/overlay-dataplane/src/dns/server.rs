@@ -2,12 +2,13 @@
 
 use std::{
     io::{self, IoSlice},
-    net::{Shutdown, SocketAddr},
+    net::{IpAddr, Shutdown, SocketAddr},
     os::fd::{AsFd, AsRawFd},
     sync::Arc,
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
     sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, sendmmsg},
@@ -27,10 +28,10 @@ use tokio::{
 };
 
 use super::{
-    ServerId,
+    Driver, ServerId,
     incoming::Incoming,
     limits::{Limits, MAX_QUERY_LEN},
-    probes::{Prober, Probes},
+    probes::Prober,
     sockets::{Listeners, ServerSockets},
     stats::{Outcome, QueryCounters},
     upstream::Upstreams,
@@ -55,13 +56,15 @@ struct Server {
     upstreams: watch::Receiver<Arc<Upstreams>>,
     limits: Arc<Limits>,
     counters: Arc<QueryCounters>,
-    probes: Option<Arc<dyn Probes>>,
+    driver: Option<Arc<dyn Driver>>,
 }
 
 /// What to do with a received packet.
 enum Verdict {
     /// Send this answer.
     Reply(Vec<u8>),
+    /// Send this answer once the namespace is ready for it.
+    ReplyAfter(BoxFuture<'static, ()>, Vec<u8>),
     /// Forward the packet to the upstream servers.
     Forward(Forwarded),
     /// The packet is not a query.
@@ -83,7 +86,7 @@ pub(super) fn start(
     counters: &Arc<QueryCounters>,
     resolver: Arc<Resolver>,
     upstreams: watch::Receiver<Arc<Upstreams>>,
-    probes: Option<Arc<dyn Probes>>,
+    driver: Option<Arc<dyn Driver>>,
 ) -> impl Future<Output = ()> + use<> {
     // This happens outside the future. Before that is polled, unclaimed sockets may be closed, and a pass
     // may finish and let the workload send its first query.
@@ -96,7 +99,7 @@ pub(super) fn start(
         upstreams,
         limits,
         counters: Arc::clone(counters),
-        probes,
+        driver,
     });
 
     async move {
@@ -133,6 +136,10 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
             let packet = &buffer[..len];
             match server.handle_packet(packet, true) {
                 Verdict::Reply(bytes) => replies.push((bytes, client)),
+                Verdict::ReplyAfter(ready, bytes) => {
+                    ready.await;
+                    replies.push((bytes, client));
+                }
                 Verdict::Ignore => {}
                 Verdict::Forward(query) => {
                     let (server, socket) = (Arc::clone(&server), Arc::clone(&socket));
@@ -256,6 +263,10 @@ async fn answer_queries(server: &Server, stream: &mut TcpStream) -> io::Result<(
         let (_, packet) = whole.split_at(PREFIX_LEN);
         let bytes = match server.handle_packet(packet, false) {
             Verdict::Reply(bytes) => bytes,
+            Verdict::ReplyAfter(ready, bytes) => {
+                ready.await;
+                bytes
+            }
             Verdict::Forward(query) => server.forward(query, packet, None).await,
             Verdict::Ignore => break,
         };
@@ -318,7 +329,11 @@ impl Server {
         let answer = (self.resolver)(query.question().with_rotation(rand::random()));
 
         if answer != Answer::Forward && !self.may_be_in_namespace(&query) {
-            return Verdict::Reply(self.reply(&query, &answer, udp));
+            let bytes = self.reply(&query, &answer, udp);
+            return match self.keep_order_of(&answer) {
+                Some(ready) => Verdict::ReplyAfter(ready, bytes),
+                None => Verdict::Reply(bytes),
+            };
         }
 
         let Ok(_permit) = Arc::clone(&self.limits.forwarded_queries).try_acquire_owned() else {
@@ -326,6 +341,19 @@ impl Server {
             return Verdict::Reply(query.empty_reply(ResponseCode::Refused));
         };
         Verdict::Forward(Forwarded { query, _permit })
+    }
+
+    /// The order of several addresses is what spreads the clients of a service without a VIP.
+    fn keep_order_of(&self, answer: &Answer) -> Option<BoxFuture<'static, ()>> {
+        let Answer::Addresses { addrs, .. } = answer else {
+            return None;
+        };
+        let [IpAddr::V4(_), _, ..] = addrs[..] else {
+            return None;
+        };
+
+        let namespace = self.upstreams.borrow().netns.inode();
+        self.driver.as_ref()?.keep_address_order(namespace)
     }
 
     /// A short name under which nothing runs in the cluster may belong to a container engine's network that the
@@ -362,10 +390,10 @@ impl Server {
         let udp = udp_client.is_some();
 
         let mut upstreams = Arc::clone(&self.upstreams.borrow());
-        if let (Some(probes), Some(client)) = (&self.probes, udp_client)
-            && probes.is_probe(upstreams.netns.inode(), client)
+        if let (Some(driver), Some(client)) = (&self.driver, udp_client)
+            && driver.is_probe(upstreams.netns.inode(), client)
         {
-            let probes = Arc::clone(probes);
+            let probes = Arc::<dyn Driver>::clone(driver);
             Arc::make_mut(&mut upstreams).prober = Some(Prober { probes, client });
         }
 

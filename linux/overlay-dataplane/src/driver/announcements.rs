@@ -1,4 +1,4 @@
-//! Starts and ends the announcements of probes, for callers and for the DNS servers.
+//! Starts and ends the announcements of probes, and makes the other changes that the DNS servers ask for.
 
 use std::{
     net::SocketAddr,
@@ -62,6 +62,29 @@ impl dns::Probes for Shared {
             .cloned();
 
         let announcement = ProbeAnnouncement::start(&self, flows);
+        let pass = self.next_pass();
+        Box::pin(async move {
+            pass.await;
+            Box::new(announcement) as Box<dyn Send>
+        })
+    }
+}
+
+impl dns::Driver for Shared {
+    fn keep_address_order(&self, namespace: u64) -> Option<BoxFuture<'static, ()>> {
+        if !self.read_state().may_sort_addresses(namespace) {
+            return None;
+        }
+
+        self.write_state().keep_address_order(namespace);
+        self.changed.notify_one();
+        Some(self.next_pass())
+    }
+}
+
+impl Shared {
+    /// Asks for a pass. The future ends when the kernel has the present description.
+    fn next_pass(&self) -> BoxFuture<'static, ()> {
         let (reply, applied) = oneshot::channel();
         if let Some(requests) = self.requests.upgrade() {
             let _ = requests.send(Request::Sync(reply)); // a failure drops `reply`, which ends the wait
@@ -69,7 +92,6 @@ impl dns::Probes for Shared {
 
         Box::pin(async move {
             let _ = timeout(PASS_TIMEOUT, applied).await;
-            Box::new(announcement) as Box<dyn Send>
         })
     }
 }

@@ -4,6 +4,7 @@
 //! Each module compares one kind of kernel object with the [`model`](crate::model) and changes what
 //! differs. When that happens is decided by the [`driver`](crate::driver).
 
+pub(crate) mod address_order;
 pub(crate) mod boundary;
 pub(crate) mod disconnect;
 mod echo_device;

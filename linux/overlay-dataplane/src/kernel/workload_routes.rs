@@ -26,7 +26,7 @@ use overlay_linux::netns::visit;
 
 use crate::{
     kernel::{
-        host_access, multicast, netlink,
+        address_order, host_access, multicast, netlink,
         other_networks::OtherNetworks,
         reply_sources::ReplySources,
         routing_mesh::{delivery, mesh_network},
@@ -102,6 +102,7 @@ pub(crate) fn sync(
     let restored = restore_router(&netlink, namespace, &routes, &present);
     let given = give_routes(&netlink, routes, &present, has_new_link);
     let withdrawn = count_changes(netlink.apply(&withdrawals));
+    let hidden = address_order::sync(&netlink, namespace);
 
     let mut reply_sources = ReplySources::default();
     if namespace.has_published_ports() {
@@ -118,7 +119,7 @@ pub(crate) fn sync(
     let owned = reconcile(&netlink, &desired, is_complete.then_some(&present))?;
 
     Ok(SyncedRoutes {
-        changes: restored? + given? + withdrawn? + owned,
+        changes: restored? + given? + withdrawn? + hidden? + owned,
         reply_sources,
         other_networks: other_networks(namespace, &present)?,
     })

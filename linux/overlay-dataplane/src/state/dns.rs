@@ -56,6 +56,32 @@ impl State {
         }
     }
 
+    /// Whether glibc may [sort](crate::kernel::address_order) the addresses of a name in this namespace, because of
+    /// the IPv6 address that its published ports have.
+    pub(crate) fn may_sort_addresses(&self, namespace: u64) -> bool {
+        let shared = self.namespaces.get(&namespace);
+        shared.is_some_and(|shared| !shared.keeps_address_order)
+            && self
+                .members(namespace)
+                .any(|(_, member)| self.has_published_ports(&member.workload))
+    }
+
+    pub(crate) fn keep_address_order(&mut self, namespace: u64) {
+        if let Some(shared) = self.namespaces.get_mut(&namespace) {
+            shared.keeps_address_order = true;
+            self.versions.change_namespace(namespace, true);
+        }
+    }
+
+    fn has_published_ports(&self, workload: &Workload) -> bool {
+        let is_in_mesh = workload
+            .interfaces
+            .iter()
+            .filter_map(|interface| self.networks.get(&interface.network))
+            .any(|state| state.network.is_ingress());
+        is_in_mesh || !workload.host_ports.is_empty()
+    }
+
     /// Answers a DNS question with the endpoints of all networks of the server's namespace.
     pub(crate) fn resolve(&self, server: ServerId, question: Question<'_>) -> Answer {
         let members = self.members(server.namespace).map(|(_, member)| member);

@@ -22,6 +22,8 @@ pub(super) struct SharedNamespace {
     pub(super) bridge_addr: Ipv4Addr,
     /// Docker leaves its server and its DNAT rules in place after a disconnect, so this stays set.
     pub(super) has_docker_dns: bool,
+    /// Whether it has been given several addresses for a name while it had published ports.
+    pub(super) keeps_address_order: bool,
     /// Sorted by precedence, independently of the order in which they were described.
     workloads: Vec<WorkloadId>,
 }
@@ -192,10 +194,12 @@ impl State {
         }
         workloads.sort_by_cached_key(|id| (self.rank(id), id.clone()));
 
+        let present = self.namespaces.get(&inode);
         let namespace = SharedNamespace {
             gateway_interface,
             bridge_addr,
             has_docker_dns: inventory.other_networks.has_docker_dns,
+            keeps_address_order: present.is_some_and(|present| present.keeps_address_order),
             workloads,
         };
         self.namespaces.insert(inode, namespace);

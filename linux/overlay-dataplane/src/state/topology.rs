@@ -256,6 +256,7 @@ impl State {
             gateway_interface: shared.gateway_interface.clone(),
             bridge_addr: shared.bridge_addr,
             ipv6: ipv6.max()?,
+            keeps_address_order: shared.keeps_address_order,
             workloads,
             probes: self.probes_in(inode),
         })

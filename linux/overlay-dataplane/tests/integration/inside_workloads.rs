@@ -1,13 +1,20 @@
 //! What programs find in a workload's namespace, and what they may change there.
 
-use std::{net::UdpSocket, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{ToSocketAddrs, UdpSocket},
+    sync::Arc,
+    time::Duration,
+};
 
 use overlay_dataplane::{Endpoint, Interface, NetNs, Protocol, PublishedPort, Service, Workload};
 use test_harness::wait_until;
 
 use crate::{
     cluster::{Cluster, Kind},
-    programs::{add_neighbour, ask, ask_udp, expect, ip, serve, shell, udp_socket},
+    programs::{
+        add_neighbour, ask, ask_udp, expect, ip, replace_resolv_conf, serve, shell, udp_socket,
+    },
 };
 
 #[test(namespaces, programs("ip"))]
@@ -60,6 +67,45 @@ fn a_workload_has_only_the_ipv6_that_it_needs() {
     );
     cluster.restart_plane(0);
     assert_no_ipv6(&netns);
+}
+
+/// By chance, this fails once in 2^39 runs.
+#[test(namespaces, programs("getent", "ip"))]
+fn glibc_spreads_over_replicas_although_a_published_port_has_an_ipv6_address() {
+    let _resolv_conf = replace_resolv_conf("nameserver 127.0.0.11\n");
+    let mut cluster = cluster_that_checks_often();
+    cluster.update_all(|state| state.set_service("db", Service::new("db")));
+    cluster.add_workload(0, 21, &[1], Some("db"));
+    cluster.add_workload(0, 200, &[1], Some("db"));
+    let netns = add_published(&cluster, NetNs::create().unwrap());
+    let connection = crate::programs::connect(&cluster.client, ip("fd99::10"), 8080).unwrap();
+
+    // `getent` uses `AI_ADDRCONFIG`, by which Apache decides at its start whether to listen on IPv6.
+    let glibc_sees_ipv6 = || !shell(&netns, "getent ahosts ::1 || true").is_empty();
+    assert!(glibc_sees_ipv6());
+
+    let first_address = || ("db", 80).to_socket_addrs().unwrap().next().unwrap();
+    let firsts = netns.run(|| BTreeSet::from_iter((0..40).map(|_| first_address())));
+    assert_eq!(firsts.unwrap().len(), 2);
+
+    cluster.restart_plane(0);
+    assert!(!glibc_sees_ipv6());
+    shell(&netns, "ip -6 neigh flush to ::/0");
+    expect("web fd99::99", || crate::programs::ask_again(&connection));
+    expect("web fd99::99", || {
+        ask(&cluster.client, ip("fd99::10"), 8080)
+    });
+    expect("web fd99::99", || {
+        ask_udp(&udp_socket(&cluster.client, ip("fd99::10"), 8080))
+    });
+
+    // The host's only way out is IPv6.
+    shell(
+        cluster.hosts[0].netns(),
+        "ip -6 route add default via fd99::99",
+    );
+    cluster.restart_plane(0);
+    assert!(glibc_sees_ipv6());
 }
 
 #[test(namespaces, programs("ip"))]

@@ -20,6 +20,7 @@ mod error;
 mod features;
 mod group;
 mod handle;
+mod hidden_ipv6;
 mod interface;
 mod ipv6;
 mod learned;

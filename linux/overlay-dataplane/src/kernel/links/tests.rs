@@ -175,6 +175,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         gateway_interface: "eth1".parse().unwrap(),
         bridge_addr: workload.bridge_addr,
         ipv6: crate::model::gateway::GatewayIpv6::Off,
+        keeps_address_order: false,
         workloads: vec![Arc::clone(&workload)],
         probes: Vec::new(),
     };

@@ -26,6 +26,8 @@ pub(crate) struct LocalNamespace {
     /// workload's address.
     pub(crate) bridge_addr: Ipv4Addr,
     pub(crate) ipv6: GatewayIpv6,
+    /// Whether it has looked up a name with several IPv4 addresses, which glibc must not sort.
+    pub(crate) keeps_address_order: bool,
     /// Never empty. Ordered by precedence for DNS lookups and source addresses.
     pub(crate) workloads: Vec<Arc<LocalWorkload>>,
     pub(crate) probes: Vec<LocalProbes>,
