@@ -220,9 +220,8 @@ fn prefers_local(
         return Ok(true);
     }
 
-    // A network of the swarm and its instance are one network.
-    if own.name == local.name && own.driver != "overlay" && is_instance(local) {
-        return Ok(false);
+    if own.name == local.name && leads_to(local, own) {
+        return Ok(purpose == Purpose::InspectLocal);
     }
 
     let matched_by = match (own.name == term, is_exactly(local, term)) {
@@ -241,6 +240,17 @@ fn prefers_local(
          network, or {} for that of the swarm",
         local.id, own.id
     )))
+}
+
+/// Whether an engine network is merely the way into the swarm's network of the same name.
+fn leads_to(local: &NetworkView, own: &NetworkView) -> bool {
+    if own.driver != "overlay" {
+        return is_instance(local);
+    }
+
+    // Podman has such a network for our plugin, whose option can choose another one in the swarm.
+    let target = local.options.get("network").unwrap_or(&local.name);
+    local.driver == "overlay" && *target == own.name
 }
 
 #[cfg(test)]
@@ -288,6 +298,17 @@ mod tests {
             ..overlay("db", "x1")
         };
         assert_eq!(chosen(of_stack, local(), Purpose::Join), "a2");
+    }
+
+    #[test]
+    fn podmans_network_for_our_plugin_is_no_rival_of_its_overlay() {
+        let mut of_plugin = bridge("db", "a2");
+        of_plugin.driver = "overlay".to_owned();
+        let chosen = |local| chosen(overlay("db", "x1"), local, Purpose::Join);
+        assert_eq!(chosen(of_plugin.clone()), "x1");
+
+        of_plugin.options.insert("network".into(), "other".into());
+        assert!(chosen(of_plugin).contains("is ambiguous"));
     }
 
     #[test]
