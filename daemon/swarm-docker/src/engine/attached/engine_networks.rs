@@ -79,7 +79,8 @@ pub(super) fn is_leaving(record: &Record, seen: &Snapshot) -> bool {
 /// Connects the container that owns a namespace to `network`.
 ///
 /// The engine names the interface without looking at the namespace, and fails if one of our
-/// overlay interfaces has that name. So we choose the name where the engine lets us.
+/// overlay interfaces has that name. So we choose the name where the engine lets us. It begins with
+/// `eth`, because firewall rules in containers select their outside interfaces by that prefix.
 pub(super) async fn connect(
     record: &Record,
     seen: &Snapshot,
@@ -106,7 +107,7 @@ pub(super) async fn connect(
     };
     let mut retries = 0;
     if overlay_interfaces > 0 {
-        let interface = format!("net{:.8}", sha256_hex(&[network.as_bytes()]));
+        let interface = format!("eth{:.8}", sha256_hex(&[network.as_bytes()]));
         if engine.is_podman() {
             let request = libpod_request(container, &settings, &interface);
             return engine.connect_with_libpod(network, &request).await;
