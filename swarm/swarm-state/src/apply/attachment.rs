@@ -3,11 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use overlay_core::MacAddr;
-use overlay_ipam::{AddressState, Command as IpamCommand, IpamError, Lease};
+use overlay_ipam::{AddressState, Command as IpamCommand, IpamError, Lease, Owner};
 
-use super::address::{network_attachment, network_key, request, task_owner};
+use super::address::{free_hint, network_attachment, network_key, request, task_owner};
 use crate::object::{AttachmentGrant, AttachmentReport, Meta, Network};
-use crate::spec::NodeRole;
+use crate::spec::{NodeRole, NodeState};
 use crate::state::FormerAttachment;
 use crate::table::Key;
 use crate::{
@@ -418,9 +418,8 @@ impl State {
             .find(|attachment| attachment.interface.mac == mac && Some(attachment.id) != replaced)
         {
             Some(other) => {
-                let other = &other.name;
-                let text = format!("the MAC address {mac} in network {name} is in use by {other}");
-                Err(RequestError::new(RequestErrorKind::AlreadyExists, text))
+                let subject = format!("the MAC address {mac} in network {name}");
+                Err(self.in_use(&subject, &other.name, other.node_id, ""))
             }
             None => Ok(()),
         }
@@ -438,6 +437,10 @@ impl State {
         requests.extend(self.node_requests(checked.node, &[checked.network]));
 
         self.acquire(requests).map_err(|error| {
+            if let Some(error) = self.in_use_by_workload(&error) {
+                return error;
+            }
+
             // During an upgrade it is the leader that grows a network, so the node has to try again.
             let kind = match self.growth_for(&error) {
                 Some(_) => RequestErrorKind::Unavailable,
@@ -445,6 +448,53 @@ impl State {
             };
             RequestError::new(kind, self.describe(&error))
         })
+    }
+
+    /// `None` unless the error is about the address of an attachment, or of a task that has a node.
+    fn in_use_by_workload(&self, error: &IpamError) -> Option<RequestError> {
+        let IpamError::InUse {
+            addr,
+            network,
+            holder: Owner::Task(key),
+            next_free,
+            ..
+        } = error
+        else {
+            return None;
+        };
+
+        let id: TaskId = key.to_string().parse().ok()?;
+        let (holder, node) = match self.attachments.get(&id) {
+            Some(attachment) => (attachment.name.clone(), attachment.node_id),
+            None => (format!("task {id}"), self.tasks.get(&id)?.node_id?),
+        };
+        let subject = format!("{addr} in network {}", self.network_of(network)?.spec.name);
+        Some(self.in_use(&subject, &holder, node, &free_hint(*next_free)))
+    }
+
+    /// The error for an address that a workload holds. Only the caller gets this text and no object stores it, so
+    /// managers of different versions may word it differently.
+    fn in_use(&self, subject: &str, holder: &str, node: NodeId, hint: &str) -> RequestError {
+        let kind = RequestErrorKind::AlreadyExists;
+        let Some(node) = self.node(node) else {
+            return RequestError::new(kind, format!("{subject} is in use by {holder}{hint}"));
+        };
+
+        // The command has the ID, because a node chooses its own name.
+        let (name, id) = (node.display_name(), node.id);
+        let text = format!("{subject} is in use by {holder} on node {name}");
+        if node.status.state != NodeState::Down {
+            return RequestError::new(kind, format!("{text}{hint}"));
+        }
+
+        let text = format!("{text}, which is down{hint}. Bring the node back");
+        RequestError::new(
+            kind,
+            format!("{text}. If it is gone for good, remove node {id}"),
+        )
+        .for_docker(format!(
+            "{text}. If it is gone for good, run \"docker node rm {id}\""
+        ))
     }
 }
 

@@ -191,6 +191,32 @@ fn a_replacement_is_complete_or_does_not_happen() {
 }
 
 #[test]
+fn the_error_for_a_taken_address_names_its_node_and_how_to_free_it() {
+    let (mut world, _) = swarm();
+    let mac = "06:00:00:00:00:04".parse().ok();
+    let taken = attach(&mut world, 1, "taken", |request| request.mac = mac);
+
+    let mut same_mac = world.attach_request("db", "app");
+    same_mac.mac = mac;
+    let mut same_address = world.attach_request("db", "app");
+    same_address.addresses = addresses_of(&taken);
+
+    let id = world.nodes[1];
+    let name = world.state.nodes()[&id].display_name().to_owned();
+    for state in [NodeState::Ready, NodeState::Down] {
+        world.set_node(id, state);
+        for request in [same_mac.clone(), same_address.clone()] {
+            let error = world.attach(world.nodes[0], request).unwrap_err().message;
+            let holder = format!("in use by taken on node {name}");
+            assert!(error.contains(&holder), "{error}");
+
+            let has_command = error.contains(&format!("docker node rm {id}"));
+            assert_eq!(has_command, state == NodeState::Down, "{error}");
+        }
+    }
+}
+
+#[test]
 fn a_node_cannot_touch_the_attachments_of_another() {
     let (mut world, _) = swarm();
     let victim = attach(&mut world, 0, "db", |_| {});
