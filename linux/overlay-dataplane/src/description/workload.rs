@@ -102,8 +102,8 @@ pub struct Workload {
 /// What processes on the host can reach through a [`Workload`].
 ///
 /// Their connections come from the gateway bridge's address. Nothing is exposed to other machines,
-/// to the host's own containers or to other workloads. IPv6 routes are added only if the host
-/// serves published ports over IPv6.
+/// to the host's own containers or to other workloads. For IPv6 routes, the host needs no IPv6
+/// address of its own, but must not have disabled IPv6.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum HostAccess {

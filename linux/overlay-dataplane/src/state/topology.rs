@@ -61,7 +61,7 @@ impl TopologyBuilder {
             topology.namespaces = last.namespaces.clone();
             topology.memberships = last.memberships.clone();
             topology.census = last.census;
-            if topology.underlay != last.underlay {
+            if topology.underlay != last.underlay || topology.gateway != last.gateway {
                 self.versions.forget();
             }
         }
@@ -174,7 +174,7 @@ impl State {
     fn update_namespaces(&self, topology: &mut Topology, inodes: &BTreeSet<&u64>) {
         let mut rebuilt = Vec::new();
         for &&inode in inodes {
-            let new = self.local_namespace(inode, &topology.underlay);
+            let new = self.local_namespace(inode, topology);
             if topology.namespaces.get(&inode).map(Arc::as_ref) != new.as_ref() {
                 rebuilt.push((inode, new.map(Arc::new)));
             }
@@ -206,7 +206,7 @@ impl State {
     }
 
     /// Published ports are served over IPv6 if this host has IPv6, and clients can reach any host
-    /// over it. Otherwise IPv6 forwarding is not turned on.
+    /// over it or the host has to reach a workload's IPv6 address. Otherwise IPv6 forwarding is not turned on.
     fn serves_ipv6(&self, underlay: &Underlay) -> bool {
         let has_other_address = self
             .hosts
@@ -214,7 +214,23 @@ impl State {
             .map(|host| &host.profile)
             .any(|profile| profile.ipv6 && profile.has_ipv6_address);
 
-        underlay.ipv6.is_enabled() && (underlay.profile().has_ipv6_address || has_other_address)
+        underlay.ipv6.is_enabled()
+            && (underlay.profile().has_ipv6_address
+                || has_other_address
+                || self.has_ipv6_host_access())
+    }
+
+    fn has_ipv6_host_access(&self) -> bool {
+        self.workloads
+            .values()
+            .map(|attached| &attached.workload)
+            .filter(|workload| match workload.host_access {
+                HostAccess::GatewayOnly => false,
+                HostAccess::Addresses => !self.is_internal(workload),
+                HostAccess::Networks => true,
+            })
+            .flat_map(|workload| &workload.interfaces)
+            .any(|interface| interface.addresses.iter().any(|addr| addr.is_ipv6()))
     }
 
     fn overlay_network(&self, network: &Network, underlay: &Underlay) -> OverlayNetwork {
@@ -241,7 +257,7 @@ impl State {
         }
     }
 
-    fn local_namespace(&self, inode: u64, underlay: &Underlay) -> Option<LocalNamespace> {
+    fn local_namespace(&self, inode: u64, topology: &Topology) -> Option<LocalNamespace> {
         let shared = self.namespaces.get(&inode)?;
         let workloads: Vec<_> = self
             .members(inode)
@@ -250,7 +266,7 @@ impl State {
 
         let ipv6 = workloads
             .iter()
-            .map(|workload| self.needed_ipv6(workload, underlay));
+            .map(|workload| self.needed_ipv6(workload, topology));
         Some(LocalNamespace {
             netns: Arc::clone(&workloads.first()?.netns),
             gateway_interface: shared.gateway_interface.clone(),
@@ -262,8 +278,8 @@ impl State {
         })
     }
 
-    fn needed_ipv6(&self, workload: &LocalWorkload, underlay: &Underlay) -> GatewayIpv6 {
-        if !self.serves_ipv6(underlay) {
+    fn needed_ipv6(&self, workload: &LocalWorkload, topology: &Topology) -> GatewayIpv6 {
+        if !topology.gateway.ipv6 {
             return GatewayIpv6::Off;
         }
 
@@ -274,7 +290,7 @@ impl State {
             .filter(|interface| !interface.is_internal || is_router)
             .any(|interface| interface.ips().any(|addr| addr.is_ipv6()));
 
-        if is_in_ipv6_network || underlay.is_ipv6_only {
+        if is_in_ipv6_network || topology.underlay.is_ipv6_only {
             GatewayIpv6::Outbound
         } else if self.publishes_more_than_tcp(workload) {
             GatewayIpv6::Replies

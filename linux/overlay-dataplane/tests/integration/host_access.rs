@@ -6,7 +6,7 @@ use overlay_dataplane::{HostAccess, NetworkKind, Service};
 use test_harness::wait_until;
 
 use crate::{
-    attachments::{attach, attachment, detach, new_netns},
+    attachments::{attach, attachment, detach, new_netns, with_ports},
     cluster::{Cluster, Kind},
     dns::{query, try_exchange},
     programs::{ask, expect, ip, serve, shell, udp_socket},
@@ -79,6 +79,41 @@ fn the_host_reaches_a_workload_at_its_addresses_unless_it_routes_them_elsewhere(
     let reason = &report.workload_failure("w11").unwrap().reason;
     assert!(reason.contains("10.0.1.0/25"), "{reason}");
     assert!(shell(host, "ip route get 10.0.1.200 || true").is_empty());
+}
+
+#[test(namespaces, programs("ip"))]
+fn a_host_without_an_ipv6_address_reaches_that_of_a_workload() {
+    let cluster = Cluster::with_prepared_hosts(1, |_, host| {
+        shell(host.netns(), "ip -6 address flush scope global");
+    });
+    cluster.add_dual_stack_network(1, Kind::Kernel);
+    let host = cluster.hosts[0].netns();
+
+    // Only a workload that the host has to reach is a reason to turn IPv6 on.
+    let other = new_netns();
+    serve(&other, "other");
+    attach(
+        &cluster,
+        12,
+        &with_ports(&cluster, 12, attachment(&other, 12, 1, "eth0")),
+    );
+    cluster.sync(0);
+    assert_eq!(shell(host, "ip -6 address show scope global"), "");
+
+    let netns = new_netns();
+    serve(&netns, "web");
+    let mut workload = attachment(&netns, 11, 1, "eth0");
+    workload.host_access = HostAccess::Addresses;
+    attach(&cluster, 11, &workload);
+    let gateway = "fd73:aeaa:b819::ac12:1";
+    expect(&format!("web {gateway}"), || {
+        ask(host, ip("fd00:1::11"), 80)
+    });
+    expect(&format!("other {gateway}"), || ask(host, ip(gateway), 9012));
+
+    detach(&cluster, 11);
+    assert_eq!(cluster.sync(0).check(), Ok(()));
+    assert_eq!(shell(host, "ip -6 address show scope global"), "");
 }
 
 #[test(namespaces, programs("ip"))]
