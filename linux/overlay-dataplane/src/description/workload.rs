@@ -57,6 +57,9 @@ pub struct Workload {
     pub host_ports: Vec<PublishedPort>,
     /// Whether the workload's runtime binds `host_ports` itself, as Podman does. If so, the data
     /// plane neither reserves the ports nor treats the runtime's sockets as a conflict.
+    ///
+    /// Such a runtime also forwards the ports to its own networks, so their default routes take
+    /// precedence over ours, unless the workload's policy lists addresses.
     pub runtime_holds_ports: bool,
     /// Whether outbound connections, and those to published ports with a wildcard socket, use the
     /// namespace's address on the gateway bridge instead of an overlay address. They then survive

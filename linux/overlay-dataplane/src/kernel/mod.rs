@@ -8,6 +8,7 @@ pub(crate) mod address_order;
 pub(crate) mod boundary;
 pub(crate) mod disconnect;
 mod echo_device;
+mod fallback_route;
 pub(crate) mod fast_path;
 pub(crate) mod firewalld;
 mod gro_port_rules;

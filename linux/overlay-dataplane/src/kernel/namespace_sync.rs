@@ -367,6 +367,7 @@ impl Namespaces {
             applied.forget_rules();
         }
 
+        let earlier_sources = applied.reply_sources.clone();
         match applied.sync_routes(topology, report) {
             Ok(()) => {}
             Err(failure) if failure.object == FailedObject::OtherProgram => {
@@ -381,6 +382,10 @@ impl Namespaces {
                 add_failure(report, namespace, &failure);
             }
         }
+
+        applied
+            .reply_sources
+            .delete_outdated_flows(&earlier_sources, topology, namespace);
     }
 }
 

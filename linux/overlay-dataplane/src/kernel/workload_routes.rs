@@ -26,7 +26,7 @@ use overlay_linux::netns::visit;
 
 use crate::{
     kernel::{
-        address_order, host_access, multicast, netlink,
+        address_order, fallback_route, host_access, multicast, netlink,
         other_networks::OtherNetworks,
         reply_sources::ReplySources,
         routing_mesh::{delivery, mesh_network},
@@ -94,13 +94,22 @@ pub(crate) fn sync(
     let mut withdrawals = withdrawals(&routes, &present);
     withdrawals.extend(gateway_subnet_route(topology, namespace, &present));
 
+    let other_networks = other_networks(namespace, &present);
+    if let Ok(others) = &other_networks {
+        for copy in present.iter().filter(|route| route.table == GIVEN_ROUTES) {
+            withdrawals.extend(fallback_route::withdrawals(
+                namespace, copy, &present, others,
+            ));
+        }
+    }
+
     // This comes first, because the routes record that it was done.
     set_new_sysctls(topology, namespace, &present).map_err(netlink::open_error)?;
 
     // Errors from these steps are returned only at the end, so that they do not keep our own tables from being
     // updated.
     let restored = restore_router(&netlink, namespace, &routes, &present);
-    let given = give_routes(&netlink, routes, &present, has_new_link);
+    let given = give_routes(&netlink, namespace, routes, &present, has_new_link);
     let withdrawn = count_changes(netlink.apply(&withdrawals));
     let hidden = address_order::sync(&netlink, namespace);
 
@@ -121,7 +130,7 @@ pub(crate) fn sync(
     Ok(SyncedRoutes {
         changes: restored? + given? + withdrawn? + hidden? + owned,
         reply_sources,
-        other_networks: other_networks(namespace, &present)?,
+        other_networks: other_networks?,
     })
 }
 
@@ -451,6 +460,7 @@ fn restore_router(
 /// Installs the routes that have not been installed before, and returns how many there were.
 fn give_routes(
     netlink: &Netlink,
+    namespace: &LocalNamespace,
     routes: Vec<Route>,
     present: &[Route],
     has_new_link: bool,
@@ -474,7 +484,8 @@ fn give_routes(
         }
 
         // Record the copy last. If the real route fails, the next pass must not consider it installed.
-        netlink.set_unowned_route(&route)?;
+        let metric = fallback_route::metric(namespace, &route);
+        netlink.set_unowned_route_with_metric(&route, metric)?;
         netlink.set_unowned_route(&copy)?;
         count += 1;
     }

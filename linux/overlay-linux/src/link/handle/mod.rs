@@ -12,7 +12,7 @@ use netlink_packet_core::{Emitable, NetlinkDeserializable, NetlinkHeader};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{LinkFlags, LinkMessage};
-use netlink_packet_route::route::RouteProtocol;
+use netlink_packet_route::route::{RouteAttribute, RouteProtocol};
 use netlink_packet_route::rule::RuleAttribute;
 use nix::errno::Errno;
 use nix::libc::NETLINK_ROUTE;
@@ -197,6 +197,19 @@ impl Netlink {
     ///
     /// Fails if the route's device does not exist or the kernel rejects the route.
     pub fn set_unowned_route(&self, route: &Route) -> Result<(), LinkError> {
+        self.set_unowned_route_with_metric(route, None)
+    }
+
+    /// Like [`set_unowned_route`](Self::set_unowned_route). Only a route with the same metric is replaced.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the route's device does not exist or the kernel rejects the route.
+    pub fn set_unowned_route_with_metric(
+        &self,
+        route: &Route,
+        metric: Option<u32>,
+    ) -> Result<(), LinkError> {
         let error = |cause| LinkError::new(format!("{route}: set"), route.dev.as_ref(), cause);
 
         // For a missing device, pass an index that cannot exist so that the kernel reports the error.
@@ -208,6 +221,9 @@ impl Netlink {
         // `Boot` is the protocol that `ip route` uses. With our own, reconciliation would consider the route owned.
         let mut message = encode::route(index, route);
         message.header.protocol = RouteProtocol::Boot;
+        message
+            .attributes
+            .extend(metric.map(RouteAttribute::Priority));
 
         let request = RouteNetlinkMessage::NewRoute(message);
         self.request(&request, NLM_F_CREATE | NLM_F_REPLACE)
