@@ -56,10 +56,11 @@ impl Daemon {
         })
     }
 
-    /// Attaches a container.
+    /// Attaches a container. If the daemon is not running, it has the time `patience` to start.
     pub(crate) fn attach(
         &self,
         mut request: AttachRequest,
+        patience: Duration,
     ) -> Result<AttachmentReply, PluginError> {
         // The service's name must resolve to its virtual IP only.
         request
@@ -76,7 +77,7 @@ impl Daemon {
             options.insert("AliasesAreOptional".to_owned(), json!(true));
         }
 
-        let result = self.call_with_retries(|| self.client.post("/attachments", &body));
+        let result = self.call_with_retries(patience, || self.client.post("/attachments", &body));
 
         // The daemon may have attached the container anyway. The runtime will see a failure, after
         // which netavark sends no teardown, so we have to arrange the cleanup ourselves.
@@ -152,13 +153,17 @@ impl Daemon {
         symlink(note, PathBuf::from(directory).join(name))
     }
 
-    /// Makes a call that needs the leader, retrying briefly in case the daemon is restarting.
-    fn call_with_retries<T, F>(&self, request: impl Fn() -> F) -> Result<T, PluginError>
+    /// Makes a call that needs the leader, retrying in case the daemon is about to start.
+    fn call_with_retries<T, F>(
+        &self,
+        patience: Duration,
+        request: impl Fn() -> F,
+    ) -> Result<T, PluginError>
     where
         T: DeserializeOwned,
         F: Future<Output = Result<Value, ApiError>>,
     {
-        for _ in 0..RECONNECTS {
+        for _ in 0..patience.as_millis() / RECONNECT_INTERVAL.as_millis() {
             match self.call(LEADER_TIMEOUT, request()) {
                 Err(PluginError::Unreachable { .. }) => std::thread::sleep(RECONNECT_INTERVAL),
                 result => return self.decode(result?),
@@ -221,9 +226,13 @@ fn path(action: &str, key: &Key) -> String {
     )
 }
 
+/// How long a daemon takes to restart.
+pub(crate) const RESTART_TIME: Duration = Duration::from_secs(2);
+/// How long a daemon may be late at boot. It blocks the runtime no longer than a missing leader does.
+pub(crate) const BOOT_TIME: Duration = LEADER_TIMEOUT;
+
 /// The timeout for calls that the daemon handles locally.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for calls that need a leader. It must exceed the time that the daemon waits for one.
 const LEADER_TIMEOUT: Duration = election::LEADER_TIMEOUT.saturating_mul(2);
-const RECONNECTS: u32 = 20;
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);

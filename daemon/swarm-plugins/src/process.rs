@@ -15,7 +15,7 @@ pub fn is_plugin() -> bool {
     Path::new(&program).file_name() == Some(PLUGIN_NAME.as_ref())
 }
 
-/// Handles a single plugin request, without starting any threads.
+/// Handles a single plugin request.
 pub fn run() -> ExitCode {
     let args: Vec<String> = env::args_os()
         .skip(1)

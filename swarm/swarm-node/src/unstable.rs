@@ -3,8 +3,9 @@
 //! **This module is exempt from semver** and may change in any release.
 
 pub use overlay_dataplane::{
-    DataPlaneStats, Traffic,
+    DataPlaneStats, LinkName, NetNs, Traffic,
     health::{check_docker_bridge_rules, check_mesh_ports},
+    host::link_index,
 };
 pub use overlay_linux::shell;
 pub use swarm_state::{

@@ -73,6 +73,10 @@ impl Args {
             .any(|key| key == "K8S_POD_NAME" || key.starts_with("NERDCTL_"))
     }
 
+    pub(super) fn is_of_nomad(&self) -> bool {
+        self.value("NOMAD_ALLOC_ID").is_some()
+    }
+
     pub(super) fn service(&self) -> Option<String> {
         self.value("SERVICE").map(str::to_owned)
     }

@@ -2,6 +2,7 @@
 
 mod args;
 mod config;
+mod pause_container;
 mod result;
 mod variables;
 
@@ -10,13 +11,14 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 use swarm_client::out;
+use swarm_node::unstable::{LinkName, NetNs, link_index};
 
 pub(crate) use self::config::CAPABILITIES;
 
 use self::args::Args;
 use self::config::{Config, Target};
 use self::variables::{Command, Container};
-use crate::daemon::Daemon;
+use crate::daemon::{BOOT_TIME, Daemon, RESTART_TIME};
 use crate::error::{PluginError, truncated};
 use crate::input::{decode, read_input};
 use crate::request::{AttachRequest, Device, Key};
@@ -122,7 +124,18 @@ fn add(daemon: &Daemon, target: &Target, input: &Value) -> Result<Value, PluginE
     };
 
     check_exists(&namespace)?;
-    let attachment = daemon.attach(request)?;
+
+    // Nomad restores its allocations at boot, perhaps before the daemon runs, and gives up on one that fails.
+    let patience = if args.is_of_nomad() {
+        BOOT_TIME
+    } else {
+        RESTART_TIME
+    };
+    let attachment = daemon.attach(request, patience)?;
+    if args.is_of_nomad() {
+        pause_container::disable_restarts(&container.id, &namespace);
+    }
+
     let version = version_of(input);
     Ok(previous.extended(version, &attachment, &namespace, &config.resolver()))
 }
@@ -135,6 +148,11 @@ fn check(daemon: &Daemon, target: &Target, input: &Value) -> Result<(), PluginEr
 
     match daemon.check(&target.key(&container)) {
         Ok(attachment) => previous.compare(&attachment),
+        // Nomad asks only once after a reboot, when the daemon may not be running yet.
+        Err(error) if error.is_temporary() && lacks_interface(&namespace, &container.interface) => {
+            let reason = format!("its namespace has no interface {}", container.interface);
+            Err(PluginError::Broken { reason })
+        }
         // A failed CHECK can make the runtime destroy the container. Its network keeps working
         // while the daemon is unavailable, so do not fail for that.
         Err(error) if error.is_temporary() => {
@@ -144,6 +162,15 @@ fn check(daemon: &Daemon, target: &Target, input: &Value) -> Result<(), PluginEr
         Err(PluginError::Refused { message, .. }) => Err(PluginError::Broken { reason: message }),
         Err(error) => Err(error),
     }
+}
+
+/// `false` if we cannot tell.
+fn lacks_interface(namespace: &str, interface: &str) -> bool {
+    let Ok(name) = LinkName::new(interface) else {
+        return false;
+    };
+    let index = NetNs::open(namespace).and_then(|netns| netns.run(|| link_index(&name))?);
+    matches!(index, Ok(None))
 }
 
 fn check_exists(namespace: &str) -> Result<(), PluginError> {

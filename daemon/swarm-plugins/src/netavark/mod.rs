@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use swarm_client::out;
 
 use self::network::Network;
-use crate::daemon::Daemon;
+use crate::daemon::{Daemon, RESTART_TIME};
 use crate::error::PluginError;
 use crate::input::{decode, read_input};
 use crate::request::{AttachRequest, Device, HostPort, Key, is_identifier, is_interface_name};
@@ -105,7 +105,7 @@ fn setup(request: Request, namespace: &str) -> Result<Value, PluginError> {
     }
 
     let service = options.options.get("service").map(String::as_str);
-    let attachment = Daemon::new(network.option("socket"))?.attach(AttachRequest {
+    let attach = AttachRequest {
         key: request.key()?,
         name: request.container_name.clone(),
         device: Device::Namespace(namespace.to_owned()),
@@ -117,7 +117,8 @@ fn setup(request: Request, namespace: &str) -> Result<Value, PluginError> {
         host_ports: host_ports(&request.port_mappings)?,
         runtime_holds_ports: true,
         dns_servers: network.network_dns_servers.clone(),
-    })?;
+    };
+    let attachment = Daemon::new(network.option("socket"))?.attach(attach, RESTART_TIME)?;
 
     let subnets: Vec<Value> = attachment
         .addresses

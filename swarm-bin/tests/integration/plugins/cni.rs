@@ -89,7 +89,9 @@ fn without_a_daemon_only_del_and_check_succeed() {
     let gc = offline("GC").key("cni.dev/valid-attachments", json!([]));
     assert_code(gc.run(), 11, "cannot reach");
 
-    let check = offline("CHECK").key("prevResult", json!({}));
+    let check = offline("CHECK")
+        .key("prevResult", json!({}))
+        .variable("CNI_IFNAME", "lo");
     assert_eq!(check.run(), Ok(Value::Null));
     // A DEL follows an ADD that has failed because of these options.
     let del = offline("DEL")

@@ -40,15 +40,19 @@ impl Hosts {
     /// Boots the machines, and creates a swarm without networks.
     fn with_swarm(runtime: &str) -> Self {
         let hosts = Self::boot(runtime);
-        for node in hosts.nodes() {
+        hosts.form_swarm();
+        hosts
+    }
+
+    fn form_swarm(&self) {
+        for node in self.nodes() {
             node.start_daemon();
         }
 
-        hosts.host1.sh("swarm-bin swarm init --advertise-addr eth1");
-        let token = hosts.host1.sh("swarm-bin swarm join-token -q worker");
+        self.host1.sh("swarm-bin swarm init --advertise-addr eth1");
+        let token = self.host1.sh("swarm-bin swarm join-token -q worker");
         let join = format!("swarm-bin swarm join --token {token} 192.168.99.1:2377");
-        hosts.host2.sh(&join);
-        hosts
+        self.host2.sh(&join);
     }
 
     const fn nodes(&self) -> [&Machine; 2] {

@@ -1,8 +1,8 @@
-//! Nomad with the task driver `raw_exec`. `host1` is its server, and both nodes are its clients.
+//! Nomad with the task drivers `raw_exec` and `docker`. `host1` is its server, and both nodes are its clients.
 
 use super::guide::Guide;
 use super::{Hosts, SERVER, expect_answers};
-use crate::machine::Machine;
+use crate::machine::{Machine, Site};
 
 #[test(slow, root)]
 fn the_guide_works_as_printed() {
@@ -22,7 +22,7 @@ fn a_group_has_names_and_ports_through_restarts_and_a_reboot() {
     hosts.add_service("shop-web");
     start_agents(&hosts);
 
-    hosts.host1.write("/root/shop.hcl", &job());
+    hosts.host1.write("/root/shop.hcl", &job("raw_exec", ""));
     hosts.host1.sh("nomad job run -detach shop.hcl");
     expect_working_group(&hosts);
     let before = hosts.host2.sh("swarm-bin attachment ls");
@@ -48,8 +48,61 @@ fn a_group_has_names_and_ports_through_restarts_and_a_reboot() {
     hosts.expect_nothing_left();
 }
 
-/// One allocation on each node, with a host port.
-fn job() -> String {
+/// Only `host2` has Docker. Neither has the plugin `bridge`, without which Nomad sends no CHECK.
+#[test(variant, root)]
+fn a_docker_task_has_its_network_after_a_power_cut_whichever_service_starts_first() {
+    let site = Site::new();
+    let mut hosts = Hosts {
+        host1: site.add_machine("host1", &["nomad"]),
+        host2: site.add_machine("host2", &["nomad", "docker"]),
+        client: site.add_machine("client", &[]),
+    };
+    hosts.form_swarm();
+    hosts.add_network("app", "");
+    hosts.add_service("shop-web");
+    hosts.host2.start_engine();
+    hosts.host2.sh(&format!(
+        r#"{} import -c 'CMD ["/bin/sleep", "9999"]' /run/image/layer.tar pause:1"#,
+        hosts.host2.engine_command()
+    ));
+    start_agents(&hosts);
+
+    let job = job("docker", r#"image = "pause:1""#).replace("$(hostname)", "host2");
+    hosts.host1.write("/root/shop.hcl", &job);
+    hosts.host1.sh("nomad job run -detach shop.hcl");
+    hosts.expect_published(&["host2"]);
+
+    // Nomad does not replace a failed allocation of a system job, so the same one has to come back.
+    let attachment = "swarm-bin attachment ls | grep -o 'shop-web-[0-9a-f]*'";
+    let before = hosts.host2.sh(attachment);
+
+    for is_daemon_first in [true, false] {
+        hosts.host2.reboot();
+        hosts.client.sh("busybox ip neigh flush dev eth1");
+        hosts.host2.start_engine();
+        if is_daemon_first {
+            hosts.host2.start_daemon();
+            start_agent(&hosts.host2);
+        } else {
+            start_agent(&hosts.host2);
+            hosts.host2.eventually("grep -a -x overlay /proc/*/comm");
+            hosts.host2.start_daemon();
+        }
+
+        hosts.expect_published(&["host2"]);
+        let answer = ["host2 answers 192.168.99.3"];
+        expect_answers(
+            &hosts.client,
+            "busybox",
+            "http://192.168.99.2:8081",
+            &answer,
+        );
+        assert_eq!(hosts.host2.sh(attachment), before);
+    }
+}
+
+/// One allocation on each node that has the driver, with a host port.
+fn job(driver: &str, driver_config: &str) -> String {
     format!(
         r#"
 job "shop" {{
@@ -74,9 +127,10 @@ job "shop" {{
     }}
 
     task "httpd" {{
-      driver = "raw_exec"
+      driver = "{driver}"
 
       config {{
+        {driver_config}
         command = "sh"
         args    = ["-c", "NAME=$(hostname) exec busybox {SERVER}"]
       }}
@@ -124,9 +178,12 @@ fn start_agents(hosts: &Hosts) {
 fn start_agent(host: &Machine) {
     configure_agent(host);
 
-    // Nomad fails with read-only control groups, but works without any.
-    host.sh("umount --quiet /sys/fs/cgroup || true");
-    host.start("nomad", "nomad agent -config /etc/nomad.d");
+    // Nomad fails with read-only control groups, but works without any. Docker needs them, so they stay for it.
+    host.start(
+        "nomad",
+        "unshare -m --propagation unchanged sh -c \
+         'mount --make-rslave /sys; umount /sys/fs/cgroup; exec nomad agent -config /etc/nomad.d'",
+    );
     host.eventually("nomad node status -self");
 }
 
@@ -155,6 +212,16 @@ client {{
   network_interface = "eth1"
   cpu_total_compute = 2000
   options           = {{ "fingerprint.denylist" = "env_aws,env_gce,env_azure,env_digitalocean" }}
+}}
+
+plugin "docker" {{
+  config {{
+    infra_image = "pause:1"
+
+    gc {{
+      image = false
+    }}
+  }}
 }}
 
 plugin "raw_exec" {{
