@@ -202,11 +202,19 @@ fn a_container_can_also_have_a_bridge_of_podman(podman: &str) {
     start(
         host2,
         "both",
-        "--network app:ip=10.7.0.21 --network local:ip=10.89.0.21",
+        "--network app:ip=10.7.0.21 --network local:ip=10.89.0.21 -p 8021:80",
     );
-    start(host2, "bridge-first", "--network local:ip=10.89.0.22");
+    start(
+        host2,
+        "bridge-first",
+        "--network local:ip=10.89.0.22 -p 8022:80",
+    );
     host2.sh("podman network connect --ip 10.7.0.22 app bridge-first");
-    start(host2, "overlay-first", "--network app:ip=10.7.0.23");
+    start(
+        host2,
+        "overlay-first",
+        "--network app:ip=10.7.0.23 -p 8023:80",
+    );
     host2.sh("podman network connect --ip 10.89.0.23 local overlay-first");
 
     for (name, number) in [("both", 21), ("bridge-first", 22), ("overlay-first", 23)] {
@@ -219,14 +227,16 @@ fn a_container_can_also_have_a_bridge_of_podman(podman: &str) {
             &format!("cache answers 10.89.0.{number}"),
         );
         expect(host2, name, "192.168.99.3", "outside answers 192.168.99.2");
+        expect_host_port(&hosts, name, 8000 + number);
     }
     client.consistently("curl -sS -m 5 http://192.168.99.2:8082 | grep 'cache answers'");
 
     // Each network has a way out of its own.
     host2.sh("podman network disconnect local bridge-first");
     host2.sh("podman network disconnect app overlay-first");
-    for name in ["bridge-first", "overlay-first"] {
+    for (name, port) in [("bridge-first", 8022), ("overlay-first", 8023)] {
         expect(host2, name, "192.168.99.3", "outside answers 192.168.99.2");
+        expect_host_port(&hosts, name, port);
     }
 
     remove_containers(&hosts);
@@ -390,6 +400,36 @@ fn podman_5_creates_networks_and_selects_services_itself() {
     remove_containers(&hosts);
 }
 
+#[test(variant, root)]
+fn doctor_reports_a_configuration_whose_ports_cannot_work() {
+    let hosts = Hosts::with_swarm("podman4");
+    let Hosts { host1, host2, .. } = &hosts;
+    hosts.add_network("app", "");
+    let configure = |plugins: &str| {
+        let list = format!(r#"{{"cniVersion": "1.0.0", "name": "mine", "plugins": [{plugins}]}}"#);
+        host2.write("/etc/cni/net.d/mine.conflist", &list);
+    };
+
+    configure(
+        r#"{"type": "overlay", "network": "app"},
+           {"type": "portmap", "capabilities": {"portMappings": true}}"#,
+    );
+    start(host2, "web", "--network mine -p 8081:80");
+    host1.eventually("swarm-bin doctor | grep 'PROBLEM (host2).*mine.conflist.*portmap'");
+    host2.sh("podman stop -t 0 web");
+
+    configure(r#"{"type": "overlay", "network": "app"}"#);
+    host2.sh("podman start web");
+    host1.eventually("swarm-bin doctor | grep 'NOTE (host2).*portMappings.*mine.conflist'");
+
+    configure(r#"{"type": "overlay", "network": "app", "capabilities": {"portMappings": true}}"#);
+    host2.sh("podman restart -t 0 web");
+    expect_host_port(&hosts, "web", 8081);
+    host1.eventually("! swarm-bin doctor | grep mine.conflist");
+
+    remove_containers(&hosts);
+}
+
 /// Starts a container with a web server.
 fn start(host: &Machine, name: &str, flags: &str) {
     host.sh(&format!(
@@ -410,6 +450,14 @@ fn add_web(hosts: &Hosts) {
 fn expect(host: &Machine, container: &str, server: &str, answer: &str) {
     let request = format!("podman exec {container} timeout 5 wget -qO- http://{server}");
     host.expect_output(&request, answer);
+}
+
+/// Waits until a container on `host2` answers at a port of that host, from outside and locally.
+#[track_caller]
+fn expect_host_port(hosts: &Hosts, container: &str, port: u16) {
+    let request = format!("curl -sS -m 5 http://192.168.99.2:{port} | grep '{container} answers'");
+    hosts.client.consistently(&request);
+    hosts.host2.consistently(&request);
 }
 
 /// Returns the error of a container that must not start.

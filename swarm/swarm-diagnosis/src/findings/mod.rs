@@ -4,6 +4,7 @@
 //! does. `Node::findings` lists their sources.
 
 pub mod addresses;
+pub mod cni;
 pub(crate) mod data_plane;
 pub mod disk;
 pub mod duplicates;
@@ -134,6 +135,8 @@ pub enum Cause {
     UnknownClient,
     /// Another network of a workload, such as a container engine's bridge, bypasses its access policy.
     BypassedPolicy,
+    /// The host ports of containers do not work with the CNI configuration that they use.
+    CniConfiguration,
     /// A node with a newer version reported a cause that this version does not have.
     #[serde(other)]
     Other,

@@ -43,6 +43,7 @@ impl RawNode {
             findings.extend(node.worker.session_finding());
             findings.extend(node.worker.diagnostics().host_findings());
             findings.extend(node.worker.gateway_finding());
+            findings.extend(node.worker.attachments().cni_findings.get());
             findings.extend(node.worker.network().obstacle().as_ref().map(obstructed));
             findings.extend(self.stuck_promotion(&node));
 

@@ -11,13 +11,14 @@
 //! | a call | its wish, which still takes effect |
 //! | the driver, and one for each step or request | the records, from which the next worker continues |
 //! | one for each attachment's endpoints | its gossip record, which the next worker renews or withdraws |
-//! | the sweep, the search for bridge DNS servers, and the restoring of exposed networks | nothing |
+//! | the sweep, the search for bridge DNS servers, the check of CNI configurations, and the restoring of exposed networks | nothing |
 //!
 //! All but the calls are cancelled only when the worker stops.
 
 mod admission;
 mod bridge_dns;
 mod calls;
+mod cni_configurations;
 mod conversion;
 mod describe;
 mod device;
@@ -93,5 +94,6 @@ pub(super) fn spawn(group: &TaskGroup, attachments: &Arc<Attachments>, adopted: 
     group.spawn_loop("attachments", driver::run(shared(), group.spawner()));
     group.spawn("exposed networks", exposed::restore(shared()));
     group.spawn_loop("bridge DNS", bridge_dns::run(shared()));
+    group.spawn_loop("CNI configurations", cni_configurations::run(shared()));
     group.spawn_loop("attachment sweep", sweep::run(shared()));
 }

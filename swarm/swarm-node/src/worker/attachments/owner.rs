@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
+use swarm_diagnosis::findings::Finding;
 use swarm_io::{Lock, Publisher};
 use swarm_state::{
     AttachRequest, RequestError,
@@ -39,6 +40,8 @@ pub(crate) struct Attachments {
     pub(super) input: Notify,
     /// Changes whenever an attachment has come, gone or changed.
     pub(super) changes: Publisher<()>,
+    /// The problems of the CNI configurations that attachments use.
+    pub(crate) cni_findings: Publisher<Vec<Finding>>,
     inner: Lock<Inner>,
 }
 
@@ -68,6 +71,7 @@ impl Attachments {
             turns: Turns::new(),
             input: Notify::new(),
             changes: Publisher::default(),
+            cni_findings: Publisher::default(),
             inner: Lock::new(Inner {
                 supervisor: Supervisor::new(clock::instant(), Grants::default(), Vec::new()),
                 callers: BTreeMap::new(),
