@@ -127,7 +127,9 @@ fn waits_for_its_restart(node: &Machine, name: &str) {
     let engine = node.engine_command();
     node.sh(&format!("{engine} container prune -f"));
     expect_error(node, &format!("docker rm {name}"), "restarting");
-    node.eventually(&format!("! docker exec late nslookup -type=a {name}"));
+    node.eventually(&format!(
+        "! docker exec late nslookup -type=a {name} | grep 10.7.0."
+    ));
 
     node.sh(&format!("{engine} stop {name}"));
     node.consistently(&format!(

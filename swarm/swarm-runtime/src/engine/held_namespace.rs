@@ -11,6 +11,8 @@ use overlay_linux::{
     link::{Change, Netlink, Op, Route},
     netns::NetNs,
 };
+use serde_json::Map;
+use swarm_api::PortMap;
 use swarm_io::blocking;
 use tokio::net::UnixStream;
 
@@ -55,6 +57,8 @@ pub struct InitialNetwork {
     pub dns_servers: Vec<String>,
     /// Docker copies this to any container that joins the namespace.
     pub domain_name: String,
+    /// The ports to publish whenever the pause container is in a bridge network.
+    pub ports: PortMap,
 }
 
 impl HeldNamespace {
@@ -114,6 +118,10 @@ impl HeldNamespace {
             body.host_config.dns = initial.dns_servers;
             body.mac_address = initial.mac_address;
             body.domain_name = initial.domain_name;
+            for port in initial.ports.keys() {
+                body.exposed_ports.insert(port.clone(), Map::new().into());
+            }
+            body.host_config.port_bindings = initial.ports;
             for network in initial.networks {
                 body.networking_config
                     .endpoints_config

@@ -22,6 +22,9 @@ pub(crate) struct Record {
     pub(crate) container: String,
     /// The container's overlay networks, in the order they were added.
     pub(crate) endpoints: Vec<Endpoint>,
+    /// The overlay networks that it was in when its node left the swarm.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) former_endpoints: Vec<Endpoint>,
     /// The engine networks that the pause container joins for it, by name.
     pub(crate) engine_endpoints: BTreeMap<String, EndpointSettings>,
     /// The requested `NetworkMode`, if it is an engine network.

@@ -4,13 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use swarm_api::{ContainerConfig, EndpointSettings};
 use swarm_io::{Lock, Publisher, files};
+use swarm_node::HostPort;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 
 use super::records::{Record, Request, cannot_write};
 use crate::api::error::ApiError;
@@ -40,6 +43,8 @@ pub(crate) struct Status {
     pub(crate) name: String,
     /// The addresses in the engine's networks.
     pub(crate) networks: BTreeMap<String, EndpointSettings>,
+    /// The ports that the engine has published for the pause container.
+    pub(crate) engine_ports: Vec<HostPort>,
     /// The engine leaves these out of its list of containers.
     pub(crate) exposed_ports: BTreeSet<String>,
     /// Whether the worker would release an address or a port if the container were not running.
@@ -226,6 +231,12 @@ impl Workers {
         let _ = answer.await; // the worker logs its errors, and tries again
     }
 
+    /// Does so for all these containers, but gives up after a short time. Their workers then carry on.
+    pub(crate) async fn look_at_all(&self, all: &[(Record, Option<Status>)]) {
+        let passes = all.iter().map(|(record, _)| self.look(&record.key));
+        let _ = timeout(MAX_WAIT, join_all(passes)).await;
+    }
+
     pub(crate) fn wake(&self, key: &str) {
         if self.entries.lock().get(key).is_some_and(Entry::has_no_jobs) {
             self.send(key, Job::default());
@@ -324,6 +335,8 @@ impl Entry {
     }
 }
 
+/// The longest delay that a hanging engine or another container adds to a request.
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(3);
 const FILE: &str = "record.json";
 const MAX_JOBS: usize = 256;
 const MAX_UNFINISHED: usize = 16;

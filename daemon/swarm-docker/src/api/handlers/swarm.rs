@@ -73,6 +73,7 @@ pub(crate) async fn leave(
     params: Params,
 ) -> Result<StatusCode, ApiError> {
     app.node.raw().leave(params.flag("force")).await?;
+    app.containers.look_at_all(&app.containers.all()).await;
     Ok(StatusCode::OK)
 }
 

@@ -15,7 +15,10 @@ use swarm_node::{AttachOptions, AttachmentStatus, HostPort, runtime::restore_for
 
 use super::observe::{Snapshot, inode};
 use super::plan::{Attached, Namespace, Phase};
-use super::{aliases, default_route, engine_networks, files, pause, policy, ports, resolv_conf};
+use super::{
+    aliases, default_route, engine_networks, engine_ports, files, membership, pause, policy, ports,
+    resolv_conf,
+};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Record, Request, cannot_write};
 use crate::api::error::ApiError;
@@ -114,8 +117,12 @@ pub(super) async fn attach(
 
     let mut shared = shared_options(record, namespace.clone(), details)?;
     shared.host_ports = select_ports(record, seen, ports).await?;
+    if membership::is_outside(app) && record.endpoints.is_empty() {
+        engine_ports::give_up_ours(seen, is_in_use, &mut shared.host_ports)?;
+    }
     shared.namespace_dns_servers.clone_from(&engine_dns);
-    shared.runtime_holds_ports = engine.is_podman() && !record.has_pause();
+    shared.runtime_holds_ports =
+        engine.is_podman() && (!record.has_pause() || ports::has_bindings(&seen.pause_details));
     if shared.dns_servers.is_empty() {
         shared.dns_servers.clone_from(&defaults.servers);
     }
@@ -180,7 +187,7 @@ pub(super) async fn set_ready(
 }
 
 /// Hands `resolv.conf` and the published ports back to the engine, which sets them up when it connects a
-/// container that has no pause container. The next [`attach`] takes over what the engine has not.
+/// container that was created with them. The next [`attach`] takes over what the engine has not.
 pub(super) async fn hand_back(
     app: &AppState,
     record: &Record,
@@ -204,7 +211,7 @@ async fn select_ports(
     seen: &Snapshot,
     previous: &[HostPort],
 ) -> Result<Vec<HostPort>, ApiError> {
-    if !record.has_pause() && ports::are_published_by_engine(&seen.details) {
+    if ports::are_published_by_engine(seen.owner(record)) {
         return Ok(Vec::new());
     }
     if !previous.is_empty() {
@@ -213,7 +220,7 @@ async fn select_ports(
 
     let default_addr = engine_networks::default_host_addr(&seen.engine, record).await?;
     let settings = requested_settings(record, &seen.details);
-    ports::select(&settings, &seen.details, default_addr).await
+    ports::select(&ports::requested(&settings, &seen.details), default_addr).await
 }
 
 /// Attaches the recorded networks and detaches the others. The gateway interface lasts as long as one
@@ -258,7 +265,7 @@ async fn attach_all(
 }
 
 /// Whether a container has left its last overlay network for a bridge. The engine cannot take over its
-/// ports, because they are fixed when a container is created, and the pause container has none.
+/// ports unless the pause container was created with them.
 async fn needs_gateway_alone(
     app: &AppState,
     engine: &Engine,

@@ -107,6 +107,15 @@ impl Snapshot {
         Ok(snapshot)
     }
 
+    /// The `inspect` output of the container for which the engine has created the namespace.
+    pub(super) fn owner(&self, record: &Record) -> &ContainerDetails {
+        if record.has_pause() {
+            &self.pause_details
+        } else {
+            &self.details
+        }
+    }
+
     async fn phase(&self, has_policy: bool, pause_name: &str) -> Result<Phase, ApiError> {
         let own = self
             .namespaces

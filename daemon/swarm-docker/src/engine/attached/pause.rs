@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use axum::http::{Method, StatusCode};
+use swarm_api::PortMap;
 use swarm_node::runtime::{HeldNamespace, InitialNetwork};
 
 use crate::api::app::AppState;
 use crate::api::app::records::Record;
 use crate::api::error::ApiError;
-use crate::engine::Engine;
+use crate::engine::{Engine, instances};
 
 pub(super) fn of(app: &AppState, record: &Record) -> HeldNamespace {
     HeldNamespace::new(app.containers.dir(), &record.key)
@@ -18,22 +19,24 @@ pub(super) async fn create(
     app: &AppState,
     engine: &Engine,
     record: &Record,
+    ports: PortMap,
 ) -> Result<(), ApiError> {
     let hostname = &record.settings().hostname;
     let network = HeldNamespace::can_use_engine_network(engine.socket())
         .await
-        .then(|| initial_network(engine, record));
+        .then(|| initial_network(engine, record, ports));
     let pause = of(app, record);
     let created = pause.create(engine.socket(), hostname, network).await;
     created.map(drop).map_err(|error| failed(&error))
 }
 
 /// Returns create-time network settings that allow the pause container to be connected to other networks later.
-fn initial_network(engine: &Engine, record: &Record) -> InitialNetwork {
+fn initial_network(engine: &Engine, record: &Record, ports: PortMap) -> InitialNetwork {
     let settings = record.settings();
     let mut request = InitialNetwork::default();
     request.dns_servers = settings.host_config.dns;
     request.domain_name = settings.domain_name;
+    request.ports = ports;
 
     // Podman cannot connect a container that was created without a network. It leaves this one before it starts.
     if engine.is_podman() {
@@ -62,6 +65,11 @@ pub(super) async fn start(
     engine: &Engine,
     record: &Record,
 ) -> Result<(), ApiError> {
+    // Somebody may have pruned the engine's networks while it was stopped.
+    for network in record.engine_endpoints.keys() {
+        instances::restore(app, engine, network).await?;
+    }
+
     let started = of(app, record).start(engine.socket()).await;
     started.map_err(|error| failed(&error))
 }

@@ -20,6 +20,8 @@ pub(super) struct Observed {
     /// Whether its names are withdrawn from the overlay networks' DNS.
     pub(super) is_withdrawn: bool,
     pub(super) renewal: Renewal,
+    /// Whether the published ports stay closed until the pause container is replaced.
+    pub(super) lacks_ports: bool,
     pub(super) is_podman: bool,
 }
 
@@ -438,7 +440,8 @@ impl Plan<'_> {
 
         // A pause container that does not start may refer to something that is gone, such as the path of an
         // earlier release. Podman does not let us replace it.
-        let is_worth_replacing = self.pass.has_failed(&Action::StartPause)
+        let is_worth_replacing = (self.pass.has_failed(&Action::StartPause)
+            || self.observed.lacks_ports)
             && !self.pass.has_tried(&Action::CreatePause)
             && !self.observed.is_podman;
 
@@ -465,28 +468,22 @@ impl Plan<'_> {
             }
 
             let pause = (self.observed.pause != Pause::Missing).then_some(Action::RemovePause);
+            let may_return =
+                self.observed.container.is_some() && !self.record.former_endpoints.is_empty();
             return self
                 .first_of(self.detach().into_iter().chain(pause))
-                .or_else(|| self.first_of([Action::RemoveRecord]));
+                .or_else(|| self.first_of((!may_return).then_some(Action::RemoveRecord)));
         };
 
         match container.phase {
-            Phase::Running(_) if self.should_restart(container) => Some(Step::Restart),
-            Phase::Running(Namespace::OfPause) => self.first_of(
-                self.memberships()
-                    .chain(self.attach(Namespace::OfPause))
-                    .chain(self.set_withdrawn(false)),
-            ),
-            Phase::Running(Namespace::Own) => {
-                let is_stray = self.observed.pause == Pause::Running && !is_requested;
-                let pause = is_stray.then_some(Action::StopPause);
-                self.first_of(
-                    pause
-                        .into_iter()
-                        .chain(self.attach(Namespace::Own))
-                        .chain(self.set_withdrawn(false)),
-                )
+            Phase::Running(namespace) if self.needs_restart(container) => {
+                // A client may be about to stop it.
+                if is_requested || self.pass.has_client || self.pass.is_urgent {
+                    return self.while_running(namespace).or(Some(Step::Wait));
+                }
+                Some(Step::Restart)
             }
+            Phase::Running(namespace) => self.while_running(namespace),
             // No event announces that the engine's attempt has failed, so we keep looking.
             Phase::Restarting => self.during_back_off(container).or(Some(Step::Wait)),
             _ if is_requested => None,
@@ -507,14 +504,23 @@ impl Plan<'_> {
         }
     }
 
+    fn while_running(&self, namespace: Namespace) -> Option<Step> {
+        let mut actions = Vec::new();
+        if namespace == Namespace::OfPause {
+            actions.extend(self.memberships());
+        } else if self.observed.pause == Pause::Running && self.record.request.is_none() {
+            actions.push(Action::StopPause);
+        }
+
+        actions.extend(self.attach(namespace));
+        actions.extend(self.set_withdrawn(false));
+        self.first_of(actions)
+    }
+
     /// Whether a running container needs a new namespace, and cannot get one in any other way.
-    fn should_restart(&self, container: &Container) -> bool {
-        // A client may be about to stop it, and with `--rm`, our own stop would remove it.
-        let is_left_to_us = self.record.request.is_none()
-            && !self.pass.has_client
-            && !self.pass.is_urgent
-            && !container.auto_remove;
-        if !is_left_to_us || !container.has_policy {
+    fn needs_restart(&self, container: &Container) -> bool {
+        // Only a policy tells us that the program may be run again. With `--rm`, our stop would remove it.
+        if !container.has_policy || container.auto_remove {
             return false;
         }
 
@@ -522,7 +528,8 @@ impl Plan<'_> {
         // networks with it.
         let is_cut_off = container.phase == Phase::Running(Namespace::Own)
             && self.pass.has_tried(&Action::StopPause);
-        self.observed.renewal == Renewal::Due && (self.observed.is_podman || is_cut_off)
+        let cannot_wait = self.observed.is_podman || is_cut_off;
+        self.observed.lacks_ports || (self.observed.renewal == Renewal::Due && cannot_wait)
     }
 
     /// Keeps a namespace ready for the engine's next attempt, and makes it a new one in a crash loop.

@@ -40,6 +40,23 @@ pub(super) fn are_published_by_engine(details: &ContainerDetails) -> bool {
             .any(|bindings| !bindings.is_empty())
 }
 
+/// The ports that the engine has opened for a container.
+pub(super) fn of_engine(details: &ContainerDetails) -> Vec<HostPort> {
+    let mut ports = Vec::new();
+    if details.state.running && are_published_by_engine(details) {
+        // The engine only reports what `check` has let pass.
+        for binding in parse(&details.network_settings.ports).unwrap_or_default() {
+            add(&mut ports, &binding, *binding.host_ports.start());
+        }
+    }
+    ports
+}
+
+/// Whether the engine would publish ports for a container if that were in one of its bridge networks.
+pub(super) fn has_bindings(details: &ContainerDetails) -> bool {
+    !details.host_config.port_bindings.is_empty()
+}
+
 /// The ports that the request or the image exposes, such as `80/tcp`.
 pub(super) fn exposed(settings: &ContainerConfig, details: &ContainerDetails) -> BTreeSet<String> {
     let of_request = settings.exposed_ports.keys();
@@ -49,13 +66,8 @@ pub(super) fn exposed(settings: &ContainerConfig, details: &ContainerDetails) ->
         .collect()
 }
 
-/// Picks the host ports for one run. `details` is the `inspect` output, which lists the image's exposed
-/// ports, and `default_addr` applies to bindings that have no host address.
-pub(super) async fn select(
-    settings: &ContainerConfig,
-    details: &ContainerDetails,
-    default_addr: Option<IpAddr>,
-) -> Result<Vec<HostPort>, ApiError> {
+/// What `-p` and `-P` ask for. `details` is the `inspect` output, which lists the image's exposed ports.
+pub(super) fn requested(settings: &ContainerConfig, details: &ContainerDetails) -> PortMap {
     let mut requested = settings.host_config.port_bindings.clone();
 
     // `-P` publishes every exposed port that has no binding yet. An empty binding asks for any free host
@@ -67,22 +79,32 @@ pub(super) async fn select(
                 .or_insert_with(|| Some(vec![PortBinding::default()]));
         }
     }
+    requested
+}
 
+/// Picks the host ports for one run. `default_addr` applies to bindings that have no host address.
+pub(super) async fn select(
+    requested: &PortMap,
+    default_addr: Option<IpAddr>,
+) -> Result<Vec<HostPort>, ApiError> {
     let mut ports = Vec::new();
     let mut taken = BTreeSet::new();
-    for mut binding in parse(&requested)? {
+    for mut binding in parse(requested)? {
         binding.host_addr = binding.host_addr.or(default_addr);
         let host_port = select_host_port(&binding, &taken).await?;
         taken.insert((binding.protocol, host_port));
-
-        // Wildcard bindings cover both IP versions, so `-p 0.0.0.0:80:80 -p [::]:80:80` collapses to one port.
-        let mut port = HostPort::new(binding.protocol.into(), host_port, binding.target_port);
-        port.host_addr = binding.host_addr.filter(|addr| !addr.is_unspecified());
-        if !ports.contains(&port) {
-            ports.push(port);
-        }
+        add(&mut ports, &binding, host_port);
     }
     Ok(ports)
+}
+
+/// Wildcard bindings cover both IP versions, so `-p 0.0.0.0:80:80 -p [::]:80:80` collapses to one port.
+fn add(ports: &mut Vec<HostPort>, binding: &Binding, host_port: u16) {
+    let mut port = HostPort::new(binding.protocol.into(), host_port, binding.target_port);
+    port.host_addr = binding.host_addr.filter(|addr| !addr.is_unspecified());
+    if !ports.contains(&port) {
+        ports.push(port);
+    }
 }
 
 fn parse(requested: &PortMap) -> Result<Vec<Binding>, ApiError> {

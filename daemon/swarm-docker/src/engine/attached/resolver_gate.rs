@@ -42,7 +42,7 @@ impl ResolverGate {
         record: &Record,
         details: &ContainerDetails,
     ) -> Option<Self> {
-        if record.has_pause() {
+        if record.has_pause() || record.endpoints.is_empty() {
             return None;
         }
 

@@ -1,9 +1,7 @@
 //! What the workers have last seen, and who has to look again because the engine's list says otherwise.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use futures_util::future::join_all;
 use swarm_api::{ContainerDetails, ContainerSummary, EndpointSettings};
 use swarm_node::AttachmentStatus;
 use tokio::time::timeout;
@@ -13,7 +11,7 @@ use super::plan::{Pause, Phase};
 use super::{attachments, pause, ports};
 use crate::api::app::AppState;
 use crate::api::app::records::Record;
-use crate::api::app::workers::Status;
+use crate::api::app::workers::{MAX_WAIT, Status};
 use crate::engine::kind::Labelled as _;
 
 pub(super) fn publish(
@@ -27,6 +25,7 @@ pub(super) fn publish(
     let status = Status {
         name: seen.details.name().to_owned(),
         networks: seen.networks.clone(),
+        engine_ports: ports::of_engine(&seen.pause_details),
         exposed_ports: ports::exposed(&record.settings(), &seen.details),
         can_release: phase != Some(Phase::Blocked) && (is_in_bridge || !present.is_empty()),
         outlines: [
@@ -78,19 +77,14 @@ pub(crate) async fn catch_up(app: &AppState) {
             None => can_release || !record.engine_endpoints.is_empty(),
         }
     });
-    wait_for_passes(app, &all).await;
+    app.containers.look_at_all(&all).await;
 }
 
 /// Waits for the workers that have not seen their containers yet, as just after the daemon has started.
 pub(crate) async fn until_observed(app: &AppState) {
-    wait_for_passes(app, &app.containers.unobserved()).await;
-}
-
-async fn wait_for_passes(app: &AppState, all: &[(Record, Option<Status>)]) {
-    let passes = all
-        .iter()
-        .map(|(record, _)| app.containers.look(&record.key));
-    let _ = timeout(MAX_WAIT, join_all(passes)).await; // the workers carry on
+    app.containers
+        .look_at_all(&app.containers.unobserved())
+        .await;
 }
 
 /// The engine's containers by ID, or `None` if it does not answer.
@@ -137,5 +131,3 @@ fn outline(
 }
 
 const ALIVE: [&str; 4] = ["running", "paused", "restarting", "stopping"];
-/// The longest delay that a hanging engine or another container adds to a request.
-const MAX_WAIT: Duration = Duration::from_secs(3);

@@ -33,6 +33,9 @@ pub(crate) fn network_addition(app: &AppState, record: &Record, name: &str) -> N
     }
 
     addition.ports = attachments::ports(&attachments);
+    if addition.ports.is_empty() {
+        addition.ports = status.engine_ports;
+    }
     if record.has_pause() {
         // The engine only knows that the container shares the namespace of its pause container. Report a network
         // as the mode instead, preferring the one that was requested.

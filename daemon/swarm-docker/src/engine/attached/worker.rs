@@ -13,7 +13,10 @@ use super::crash_loop::CrashLoop;
 use super::observe::Snapshot;
 use super::plan::{Action, Container, Namespace, Observed, Pause, Phase, Renewal};
 use super::reconcile::{Host, Next, reconcile};
-use super::{attachments, default_route, engine_networks, files, pause, status};
+use super::{
+    attachments, default_route, engine_networks, engine_ports, files, membership, pause, ports,
+    status,
+};
 use crate::api::app::AppState;
 use crate::api::app::records::{Record, Request};
 use crate::api::app::workers::{EngineCall, Job};
@@ -78,7 +81,13 @@ impl Worker {
 
             self.snapshot = None;
             self.call = job.call;
-            let report = reconcile(&mut self, &mut record, job.request, is_urgent).await;
+            let followed = membership::follow(&self.app, &mut record, job.request.as_ref()).await;
+            let mut report = reconcile(&mut self, &mut record, job.request, is_urgent).await;
+            if let Err(error) = followed
+                && report.next == Next::Sleep
+            {
+                report.next = Next::Retry(Some(error));
+            }
             self.call = None;
             self.app.containers.publish(&record);
 
@@ -173,9 +182,13 @@ impl Host for Worker {
         );
 
         let present = attachments::of(&self.app, record);
-        let ports = attachments::ports(&present);
-        if !ports.is_empty() {
-            self.ports = ports;
+        for ports in [
+            attachments::ports(&present),
+            ports::of_engine(&seen.pause_details),
+        ] {
+            if !ports.is_empty() {
+                self.ports = ports;
+            }
         }
 
         let is_podman = seen.engine.is_podman();
@@ -194,6 +207,7 @@ impl Host for Worker {
             attached: attachments::observe(&self.app, record, &seen, &present).await,
             is_withdrawn: present.iter().any(|status| !status.is_ready),
             renewal,
+            lacks_ports: engine_ports::are_missing(&self.app, record, &seen).await,
             is_podman,
         };
         status::publish(&self.app, record, &seen, &present);
@@ -213,7 +227,10 @@ impl Host for Worker {
         let id = &record.container;
 
         match action {
-            Action::CreatePause => pause::create(app, engine, record).await,
+            Action::CreatePause => {
+                let ports = engine_ports::for_new_pause(record, seen).await?;
+                pause::create(app, engine, record, ports).await
+            }
             Action::StartPause => {
                 // A container that has just exited may still hold the address or the port.
                 status::catch_up(app).await;
@@ -226,7 +243,7 @@ impl Host for Worker {
             Action::RemovePause => engine.remove_container(&seen.pause_details.id).await,
             Action::ConnectEngineNetwork(network) => {
                 make_way(app, record, seen).await?;
-                if !record.has_pause() {
+                if !record.has_pause() || ports::has_bindings(&seen.pause_details) {
                     attachments::hand_back(app, record, &seen.details).await?;
                 }
                 engine_networks::connect(record, seen, network, attachments::of(app, record).len())

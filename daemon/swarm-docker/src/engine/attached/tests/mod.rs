@@ -124,6 +124,20 @@ fn in_a_crash_loop_we_stop_and_start_a_container_of_podman() {
     assert_eq!((world.model.runs, world.model.inherited_runs), (3, 1));
 }
 
+#[test]
+fn ports_that_were_ours_cost_one_restart_when_the_node_leaves() {
+    let (mut world, last) = prepare("create bridge, start", false, None);
+    operate(&mut world, last);
+    world.model.lacks_ports = true;
+
+    // `swarm leave` waits for the first pass.
+    world.pass(None, true);
+    world.settle().unwrap();
+
+    check_state(&world).unwrap();
+    assert_eq!((world.model.runs, world.model.lacks_ports), (2, false));
+}
+
 #[derive(Default)]
 struct Sweep {
     trials: usize,
@@ -264,9 +278,7 @@ fn trial(world: &mut World, operation: &str) -> Result<(), &'static str> {
     check_state(world)?;
 
     let faults = Vec::from_iter(world.faults.values().copied());
-    let is_alone = !faults
-        .iter()
-        .any(|fault| matches!(fault, Fault::Outside(_)));
+    let is_alone = world.is_alone();
     let is_done = answer == Some(Ok(()));
     let is_refused = matches!(&answer, Some(Err(error)) if !error.is_inconclusive() && !error.message.contains("may still"));
     if faults.is_empty() && answer.is_some() {
@@ -317,6 +329,21 @@ fn trial(world: &mut World, operation: &str) -> Result<(), &'static str> {
         _ => {}
     }
 
+    check_runs(world, &before, operation, is_done)
+}
+
+/// Checks how often the program has run, and in which namespace.
+fn check_runs(
+    world: &World,
+    before: &Model,
+    operation: &str,
+    is_done: bool,
+) -> Result<(), &'static str> {
+    let model = &world.model;
+    let record = world.record.clone().unwrap_or_default();
+    let (verb, network) = operation.split_once(' ').unwrap_or((operation, ""));
+    let faults = Vec::from_iter(world.faults.values().copied());
+
     // In a crash loop, the engine may start the program at any moment, and we may restart it once more.
     if verb == "fail-again" {
         let has_pause = model.number_of(Namespace::Own) == model.number_of(Namespace::OfPause);
@@ -330,7 +357,7 @@ fn trial(world: &mut World, operation: &str) -> Result<(), &'static str> {
     }
 
     // A request that arrives after we have given up on it is as unpredictable as someone else's.
-    if is_alone && (faults.len() < 2 || !faults.contains(&Fault::Delay)) {
+    if world.is_alone() && (faults.len() < 2 || !faults.contains(&Fault::Delay)) {
         let forwards = world
             .actions
             .iter()

@@ -23,6 +23,8 @@ pub(super) struct Model {
     pub(super) network: Option<Network>,
     /// While this is set, the engine refuses to start the program.
     pub(super) lacks_disk: bool,
+    /// The node has left the swarm since the pause container was created.
+    pub(super) lacks_ports: bool,
     pub(super) runs: u32,
     /// Runs that have begun before their network was ready.
     pub(super) early_runs: u32,
@@ -148,6 +150,7 @@ impl Model {
                 .collect(),
             attached,
             is_withdrawn: self.is_withdrawn(),
+            lacks_ports: self.lacks_ports,
             renewal: match &self.container {
                 Some(program) if program.restart_count >= CRASH_LOOP && self.is_renewed => {
                     Renewal::Done
@@ -203,6 +206,7 @@ impl Model {
                 require(self.pause.is_none())?;
                 let initial = if self.is_podman { "podman" } else { "none" };
                 self.pause = Some(Holder::default());
+                self.lacks_ports = false;
                 self.joined.insert(initial.to_owned(), name);
             }
             Action::StartPause => {

@@ -124,6 +124,14 @@ impl World {
         self.model.change(change);
     }
 
+    /// Whether nothing happens without our daemon.
+    pub(super) fn is_alone(&self) -> bool {
+        !self
+            .faults
+            .values()
+            .any(|fault| matches!(fault, Fault::Outside(_)))
+    }
+
     fn execute(&mut self, record: &Record, action: &Action) -> Result<(), ApiError> {
         // Of the user's own requests, the one that reaches the engine last counts.
         let is_start = matches!(record.request, Some(Request::Start | Request::Restart));
