@@ -54,27 +54,6 @@ pub(super) async fn remaining(
         }
     }
 
-    // A Docker worker needs a manager to detach its standalone containers.
-    let mut leave = "Leave the old swarm:".to_owned();
-    for Node { host, .. } in nodes.iter().rev() {
-        leave += &on(
-            host,
-            shell!("docker -H unix://{old} swarm leave --force", old),
-        );
-    }
-
-    if swarm.is_docker {
-        // Docker can leave the DNAT rules of its published ports behind, and they would take precedence over ours.
-        for Node { host, .. } in &nodes {
-            leave += &on(
-                host,
-                shell!("iptables -t nat -F DOCKER-INGRESS 2> /dev/null || true"),
-            );
-        }
-    } else {
-        leave += &remove_engine_networks(snapshot);
-    }
-
     let mut steps = vec![format!(
         "Keep a copy of {file} in a safe place. Export again if the swarm changes or a task moves."
     )];
@@ -83,7 +62,7 @@ pub(super) async fn remaining(
     }
     steps.extend([
         stop_tasks(swarm, &nodes, old).await?,
-        leave,
+        leave(swarm, snapshot, &nodes, old),
         format!(
             "On every host:\n# {}",
             shell!("systemctl {service} --now swarm-bin", service)
@@ -117,6 +96,30 @@ pub(super) async fn remaining(
     }
     steps.push(format!("Delete {file} only if everything works."));
     Ok(steps)
+}
+
+fn leave(swarm: &Swarm, snapshot: &Snapshot, nodes: &[&Node], socket: &str) -> String {
+    // A Docker worker needs a manager to detach its standalone containers.
+    let mut step = "Leave the old swarm:".to_owned();
+    for Node { host, .. } in nodes.iter().rev() {
+        step += &on(
+            host,
+            shell!("docker -H unix://{socket} swarm leave --force", socket),
+        );
+    }
+
+    if swarm.is_docker {
+        // Docker can leave the DNAT rules of its published ports behind, and they would take precedence over ours.
+        for Node { host, .. } in nodes {
+            step += &on(
+                host,
+                shell!("iptables -t nat -F DOCKER-INGRESS 2> /dev/null || true"),
+            );
+        }
+    } else {
+        step += &remove_engine_networks(snapshot);
+    }
+    step
 }
 
 fn import(swarm: &Swarm, snapshot: &Snapshot, file: &str, socket: &str) -> Vec<String> {
