@@ -24,5 +24,6 @@ mod model;
 mod proxy;
 mod service_policy;
 mod simulation;
+mod specification;
 mod suspects;
 mod view;

@@ -53,6 +53,7 @@ mod reservations;
 mod routes;
 mod run_once;
 mod snapshots;
+mod specification;
 mod store;
 mod updates;
 mod worker_session;
