@@ -53,13 +53,18 @@ pub(crate) fn enter_node(name: &str) {
 
 /// The events of background loops that have returned. The harness notices those that panic.
 pub fn unexpected_returns() -> Vec<String> {
+    events_with("returned unexpectedly")
+}
+
+/// The recorded events of all nodes that contain this text. Each begins with its level.
+pub fn events_with(part: &str) -> Vec<String> {
     let events = EVENTS.lock().unwrap_or_else(PoisonError::into_inner);
     events
         .by_node
         .values()
         .flatten()
         .map(|(_, text)| text)
-        .filter(|text| text.contains("returned unexpectedly"))
+        .filter(|text| text.contains(part))
         .cloned()
         .collect()
 }

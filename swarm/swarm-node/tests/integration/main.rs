@@ -39,6 +39,7 @@ mod recovery;
 mod restarts;
 mod security;
 mod services;
+mod specification;
 mod specs;
 mod task_options;
 mod unfit_hosts;
