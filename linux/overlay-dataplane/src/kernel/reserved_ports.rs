@@ -333,10 +333,10 @@ fn published_ports(state: &DesiredState) -> BTreeSet<PortKey> {
 /// Binds a placeholder socket on the wildcard address that discards all traffic.
 fn bind(port: PortKey, is_dual_stack: bool) -> io::Result<Socket> {
     let kind = match port.protocol {
-        Protocol::Tcp => Type::STREAM,
+        Protocol::Tcp | Protocol::Sctp => Type::STREAM,
         Protocol::Udp => Type::DGRAM,
-        Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
     };
+    let protocol = i32::from(port.protocol.number()).into();
     let any: IpAddr = if is_dual_stack {
         Ipv6Addr::UNSPECIFIED.into()
     } else {
@@ -344,15 +344,15 @@ fn bind(port: PortKey, is_dual_stack: bool) -> io::Result<Socket> {
     };
     let address = SocketAddr::new(any, port.port);
 
-    let socket = Socket::new(Domain::for_address(address), kind, None)?;
+    let socket = Socket::new(Domain::for_address(address), kind, Some(protocol))?;
     if is_dual_stack {
         socket.set_only_v6(false)?;
     }
 
     // The socket is never read, so a minimal buffer is enough to drop datagrams. A filter would
     // cost more, because the kernel compiles each one and a service may have thousands of UDP
-    // ports.
-    if port.protocol == Protocol::Udp {
+    // ports. SCTP has no `TIME_WAIT`, so its socket holds the port without listening too.
+    if port.protocol != Protocol::Tcp {
         socket.set_recv_buffer_size(0)?;
         socket.bind(&address.into())?;
         return Ok(socket);
