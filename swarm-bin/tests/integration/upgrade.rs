@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use test_harness::wait_until;
+use test_harness::{wait_for, wait_until};
 
 use crate::common::{Cluster, User, UserSession, failed_requests, is_running, terminate_process};
 
@@ -86,15 +86,96 @@ fn managers_and_workers_of_two_versions_work_together() {
     }
 }
 
-/// Starts three managers and a worker, with the service `web`.
-fn start_earlier_version() -> Cluster {
+/// S780 of Docker's specification. The manager and one worker are upgraded, and the other worker is not.
+#[test(root, programs("docker", "nsenter", "curl", "busybox"))]
+#[ignore = "needs an earlier version: dev/scripts/upgrade runs it"]
+fn tasks_of_two_versions_find_and_reach_each_other() {
+    let cluster = start_nodes_of_earlier_version(3);
+    cluster.create_swarm("worker");
+    for node in [0, 1] {
+        stop(cluster.nodes[node].daemon_pid);
+        cluster.start_daemon_of(node, Path::new(env!("CARGO_BIN_EXE_swarm-bin")));
+    }
+    wait_until("all nodes are ready", TIMEOUT, || {
+        let nodes = cluster.docker(0, "node ls --format {{.Status}}").stdout;
+        nodes.matches("Ready").count() == 3
+    });
+
+    for (name, option, port) in [("plain", "", 8080), ("secret", " --opt encrypted", 8081)] {
+        let network = format!("network create -d overlay{option} {name}-net");
+        cluster.docker(0, &network).expect_success();
+        let options = format!("--name {name} --network {name}-net -p {port}:8080");
+        let service = format!("service create -d --mode global {options} hello");
+        cluster.docker(0, &service).expect_success();
+
+        for node in 0..3 {
+            let task = format!("nsenter -n -t {}", task_pid(&cluster, node, name));
+            let lookup = |name| {
+                format!(
+                    "$({task} busybox nslookup -type=a {name}. 127.0.0.11 | sed -n 's/^Address: 10/10/p')"
+                )
+            };
+
+            for (client, addresses, port) in [
+                (task.as_str(), lookup(format!("tasks.{name}")), 8080),
+                (&task, lookup(name.to_owned()), 8080),
+                ("", cluster.nodes[node].addr.to_string(), port),
+            ] {
+                let script = format!(
+                    "for addr in {addresses}; do {client} curl -sm 5 $addr:{port}/json; done"
+                );
+                expect_answers_of_all_nodes(&cluster, node, &script);
+            }
+        }
+    }
+}
+
+/// The process of a global service's task, as its node numbers it.
+fn task_pid(cluster: &Cluster, node: usize, service: &str) -> String {
+    let list = format!(
+        "service ps -q -f node={} {service}",
+        cluster.nodes[node].name
+    );
+    let format = "{{.Status.State}} {{.Status.ContainerStatus.PID}}";
+
+    wait_for("the task runs", TIMEOUT, || {
+        let id = cluster.docker(0, &list).stdout;
+        let task = cluster.docker_args(0, &["inspect", "--type=task", "-f", format, id.trim()]);
+        Some(task.stdout.strip_prefix("running ")?.trim().to_owned())
+    })
+}
+
+/// Repeats a script on a node until the tasks of all nodes have answered its requests.
+fn expect_answers_of_all_nodes(cluster: &Cluster, node: usize, script: &str) {
+    let mut answers = String::new();
+    wait_until(script, TIMEOUT, || {
+        let pid = cluster.nodes[node].pid;
+        answers += &cluster
+            .session()
+            .run_on_node(pid, &["sh", "-c", script])
+            .stdout;
+        cluster
+            .nodes
+            .iter()
+            .all(|node| answers.contains(&node.name))
+    });
+}
+
+fn start_nodes_of_earlier_version(count: usize) -> Cluster {
     let before = std::env::var_os("SWARM_BIN_BEFORE").expect("the path of the earlier version");
     let mut session = UserSession::start(User::Root);
     session.program = PathBuf::from(before);
     let description = session
-        .swarm_bin("demo --bare --keep --engine none --json --nodes 4")
+        .swarm_bin(&format!(
+            "demo --bare --keep --engine none --json --nodes {count}"
+        ))
         .expect_success();
-    let cluster = Cluster::from_description(session, &description);
+    Cluster::from_description(session, &description)
+}
+
+/// Starts three managers and a worker, with the service `web`.
+fn start_earlier_version() -> Cluster {
+    let cluster = start_nodes_of_earlier_version(4);
     cluster
         .docker(0, "swarm init --advertise-addr eth1")
         .expect_success();
