@@ -26,7 +26,7 @@ use crate::{
         cluster_view::{ClusterView, DefaultView},
         echo::EchoRequest,
     },
-    kernel::{host, netlink, tap::Pins, underlay},
+    kernel::{host, host_routes, tap::Pins, underlay},
     log_context::LogContext,
     model::gateway::GatewayAddresses,
     pace::Pace,
@@ -123,10 +123,8 @@ impl DataPlane {
             return Err(StartError::StateDir { path, error });
         }
 
-        let routes = netlink::open_netlink()
-            .and_then(|netlink| netlink.routes())
-            .map_err(io::Error::other)?;
         let gateway = host::gateway_network(config.gateway, &[])?;
+        let routes = host_routes::within(gateway.into()).map_err(io::Error::other)?;
         let mut state = State::new(
             config.host.clone(),
             NetNs::current()?,

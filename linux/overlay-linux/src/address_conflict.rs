@@ -5,6 +5,7 @@
 //! [RFC 4861 §4.3]: https://www.rfc-editor.org/rfc/rfc4861#section-4.3
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::{AsFd as _, AsRawFd as _},
@@ -21,7 +22,7 @@ use nix::{
 use overlay_core::{MacAddr, wire::Checksum};
 
 use crate::{
-    link::Netlink,
+    link::{Netlink, Route},
     socket_option::{FilterInstruction, attach_filter},
 };
 
@@ -86,9 +87,22 @@ pub fn other_owner(device: &str, addr: IpAddr) -> io::Result<Option<MacAddr>> {
 
 fn routers() -> Option<Vec<MacAddr>> {
     let netlink = Netlink::open().ok()?;
-    let routes = netlink.routes().ok()?.into_iter();
-    let macs = routes.filter_map(|route| netlink.neighbour_mac(&route.dev?, route.via?).ok()?);
-    Some(macs.collect())
+    let mut routers = BTreeSet::new();
+    let listed = netlink.for_each_route(|entry| {
+        if entry.route.table == Route::MAIN {
+            let next_hops = entry.next_hops.iter();
+            routers.extend(next_hops.filter_map(|next_hop| Some((next_hop.link, next_hop.via?))));
+        }
+    });
+    listed.ok()?;
+
+    let mut macs = Vec::new();
+    for interface in netlink.interfaces().ok()? {
+        for (_, ip) in routers.iter().filter(|(link, _)| *link == interface.index) {
+            macs.extend(netlink.neighbour_mac(&interface.name, *ip).ok().flatten());
+        }
+    }
+    Some(macs)
 }
 
 /// A classic BPF program that accepts only frames that have these bytes at these offsets.

@@ -13,9 +13,10 @@ use crate::netlink::Socket;
 /// `EPERM` without `CAP_NET_ADMIN`; `EPROTONOSUPPORT` if the kernel has no netlink interface for IPsec.
 pub fn has_policies() -> io::Result<bool> {
     let mut has_any = false;
-    Socket::open(libc::NETLINK_XFRM)?.list_checked(XFRM_MSG_GETPOLICY, &[], |policy| {
+    Socket::open(libc::NETLINK_XFRM)?.list(XFRM_MSG_GETPOLICY, &[], |policy| {
         let direction = policy.body.get(DIRECTION_OFFSET);
         has_any |= direction.is_none_or(|direction| *direction < XFRM_POLICY_MAX);
+        Ok(())
     })?;
     Ok(has_any)
 }

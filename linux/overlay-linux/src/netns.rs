@@ -340,7 +340,7 @@ fn set_loopback_up() -> io::Result<()> {
     let message = [[0; 4], LOOPBACK_INDEX.to_ne_bytes(), up, up].concat();
 
     let mut socket = Socket::open(NETLINK_ROUTE)?;
-    socket.request(RTM_SETLINK, 0, &[&message], |_| ())?;
+    socket.request(RTM_SETLINK, 0, &[&message], |_| Ok(()))?;
     Ok(())
 }
 

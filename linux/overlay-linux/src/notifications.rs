@@ -13,9 +13,12 @@ use nix::net::if_::if_indextoname;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::socket::{MsgFlags, recv};
 
-use crate::link::{Netlink, OwnChanges, Ownership, index_in_header};
+use crate::link::{
+    Netlink, OwnChanges, Ownership, RouteEntry, decode_link, decode_route, index_in_header,
+};
 use crate::netlink::subscription::{
-    LARGE_BUFFER_LEN, MAX_DRAINED, ROUTE_GROUPS, SYSCTL_GROUPS, subscribe,
+    LARGE_BUFFER_LEN, MAX_DRAINED, NFNLGRP_NFTABLES, ROUTE_GROUPS, RTNLGRP_NEXTHOP, SYSCTL_GROUPS,
+    subscribe,
 };
 use crate::netlink::{Message, find, messages};
 use crate::netns::{NetNs, visit};
@@ -56,7 +59,7 @@ pub struct Changes {
     pub links: bool,
     /// Addresses were added or deleted.
     pub addresses: bool,
-    /// Routes or policy rules were added or deleted.
+    /// Routes, next-hop objects or policy rules were added or deleted.
     pub routes: bool,
     /// Tables, chains, rules or sets of nf_tables were changed.
     pub nftables: bool,
@@ -217,7 +220,12 @@ impl Notifications {
                     changes.links = true;
                 }
                 libc::RTM_NEWADDR | libc::RTM_DELADDR => changes.addresses = true,
-                libc::RTM_NEWROUTE | libc::RTM_DELROUTE | libc::RTM_NEWRULE | libc::RTM_DELRULE => {
+                libc::RTM_NEWROUTE
+                | libc::RTM_DELROUTE
+                | libc::RTM_NEWRULE
+                | libc::RTM_DELRULE
+                | RTM_NEWNEXTHOP
+                | RTM_DELNEXTHOP => {
                     changes.routes = true;
                 }
                 _ => {}
@@ -273,6 +281,7 @@ impl RouteChanges {
             libc::RTNLGRP_IPV4_ROUTE,
             libc::RTNLGRP_IPV6_IFADDR,
             libc::RTNLGRP_IPV6_ROUTE,
+            RTNLGRP_NEXTHOP,
         ];
         let socket = subscribe(libc::NETLINK_ROUTE, &groups, 0)?;
         set_receive_buffer(socket.as_fd(), LARGE_BUFFER_LEN)?;
@@ -282,19 +291,30 @@ impl RouteChanges {
     /// Whether an address or a route may have changed since the last call. Does not block.
     ///
     /// The kernel deletes the IPv4 routes of a link that goes down without a notification, so that counts as
-    /// a change, unless `is_ignored_group` holds for the link's group.
+    /// a change, unless the link is a bridge port or `is_ignored_group` holds for its group.
     #[must_use]
     pub fn drain(&self, is_ignored_group: fn(u32) -> bool) -> bool {
+        self.drain_selected(is_ignored_group, &mut |_| true)
+    }
+
+    /// Like [`drain`](Self::drain), but a route that was added or deleted counts only if `counts` says so. One
+    /// that only names a next-hop object is shown without next hops.
+    #[must_use]
+    pub fn drain_selected(
+        &self,
+        is_ignored_group: fn(u32) -> bool,
+        counts: &mut dyn FnMut(RouteEntry<'_>) -> bool,
+    ) -> bool {
         let mut has_changed = false;
-        let mut buffer = [0; 512];
+        let mut buffer = [0; MAX_NOTIFICATION_LEN];
         for _ in 0..MAX_DRAINED {
-            match recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
-                Ok(len) => {
-                    let start = buffer.get(..len).unwrap_or(&buffer);
-                    has_changed |= changes_routes(start, is_ignored_group).unwrap_or(true);
+            match receive(&self.0, &mut buffer) {
+                Ok(Some(Notification::Message(message))) => {
+                    has_changed = has_changed
+                        || changes_routes(message, is_ignored_group, counts).unwrap_or(true);
                 }
-                Err(Errno::EAGAIN) => return has_changed,
-                Err(Errno::ENOBUFS | Errno::EINTR) => has_changed = true,
+                Ok(Some(Notification::Dropped)) => has_changed = true,
+                Ok(None) => return has_changed,
                 Err(_) => break,
             }
         }
@@ -302,52 +322,38 @@ impl RouteChanges {
     }
 }
 
-/// Examines the start of a notification. Returns `None` if it lacks what would tell.
-fn changes_routes(message: &[u8], is_ignored_group: fn(u32) -> bool) -> Option<bool> {
-    let (&[_, _, _, _, kind0, kind1, ..], body) = message.split_first_chunk::<16>()?;
-    let is_ipv6 = i32::from(*body.first()?) == libc::AF_INET6;
+/// Returns `None` if the notification cannot be read.
+fn changes_routes(
+    message: Message<'_>,
+    is_ignored_group: fn(u32) -> bool,
+    counts: &mut dyn FnMut(RouteEntry<'_>) -> bool,
+) -> Option<bool> {
+    let family = i32::from(*message.body.first()?);
+    let is_ipv6 = family == libc::AF_INET6;
 
-    match u16::from_ne_bytes([kind0, kind1]) {
+    match message.kind {
         libc::RTM_NEWADDR | libc::RTM_DELADDR => {
-            let &[_, _, _, scope] = body.first_chunk()?;
+            let &[_, _, _, scope] = message.body.first_chunk()?;
             Some(!is_ipv6 || scope != libc::RT_SCOPE_LINK)
         }
         libc::RTM_NEWROUTE | libc::RTM_DELROUTE => {
             let (&[_, prefix_len, _, _, table, protocol, ..], attributes) =
-                body.split_first_chunk::<12>()?;
+                message.body.split_first_chunk::<12>()?;
             let is_to_workload =
                 protocol == Ownership::PROTOCOL && prefix_len == if is_ipv6 { 128 } else { 32 };
-            let is_link_local =
-                is_ipv6 && attribute(attributes, libc::RTA_DST) == Some([0xfe, 0x80, 0, 0]);
-            Some(table != libc::RT_TABLE_LOCAL && !is_link_local && !is_to_workload)
-        }
-        libc::RTM_NEWLINK => {
-            let (&[.., f0, f1, f2, f3, c0, c1, c2, c3], attributes) =
-                body.split_first_chunk::<16>()?;
-            let flags = i32::from_ne_bytes([f0, f1, f2, f3]);
-            let changed = i32::from_ne_bytes([c0, c1, c2, c3]);
-
-            // For a new link, all flags count as changed.
-            if changed == !0 || changed & !flags & libc::IFF_UP == 0 {
+            let dest = find(attributes, libc::RTA_DST).unwrap_or_default();
+            let is_link_local = is_ipv6 && dest.starts_with(&[0xfe, 0x80, 0, 0]);
+            if table == libc::RT_TABLE_LOCAL || is_link_local || is_to_workload {
                 return Some(false);
             }
-            let group = attribute(attributes, libc::IFLA_GROUP)?;
-            Some(!is_ignored_group(u32::from_ne_bytes(group)))
+            Some(counts(decode_route(message.body).ok()??.entry()))
         }
-        _ => Some(false),
-    }
-}
-
-/// The first four bytes of a netlink attribute's value.
-fn attribute(mut attributes: &[u8], wanted: u16) -> Option<[u8; 4]> {
-    loop {
-        let (&[len0, len1, kind0, kind1], value) = attributes.split_first_chunk()?;
-        if u16::from_ne_bytes([kind0, kind1]) == wanted {
-            return value.first_chunk().copied();
+        libc::RTM_NEWLINK if family == libc::AF_UNSPEC => {
+            let link = decode_link(message.body).ok()?;
+            let may_have_routes = !link.is_bridge_port && !is_ignored_group(link.group.into());
+            Some(link.has_gone_down() && may_have_routes)
         }
-
-        let len = usize::from(u16::from_ne_bytes([len0, len1]));
-        attributes = attributes.get(len.max(4).next_multiple_of(4)..)?;
+        kind => Some(matches!(kind, RTM_NEWNEXTHOP | RTM_DELNEXTHOP)),
     }
 }
 
@@ -477,13 +483,16 @@ fn receive<'a>(socket: &Socket, buffer: &'a mut [u8]) -> io::Result<Option<Notif
         }
     };
 
-    let message = buffer.get(..len).and_then(|bytes| messages(bytes).next());
+    let message = buffer
+        .get(..len)
+        .and_then(|bytes| messages(bytes).next()?.ok());
     Ok(Some(
         message.map_or(Notification::Dropped, Notification::Message),
     ))
 }
 
-const NFNLGRP_NFTABLES: u32 = libc::NFNLGRP_NFTABLES.cast_unsigned();
+const RTM_NEWNEXTHOP: u16 = 104;
+const RTM_DELNEXTHOP: u16 = 105;
 const XFRMNLGRP_EXPIRE: u32 = 2;
 const XFRMNLGRP_POLICY: u32 = 4;
 /// In bytes.

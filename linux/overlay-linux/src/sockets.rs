@@ -14,7 +14,10 @@ use std::{
 
 use nix::libc;
 
-use crate::{netlink::Socket, proc_net};
+use crate::{
+    netlink::{Malformed, Socket},
+    proc_net,
+};
 
 /// How to find one protocol's listening sockets.
 struct Selection {
@@ -69,11 +72,12 @@ impl Selection {
             // `struct inet_diag_req_v2`, without the id of a socket.
             let request: [&[u8]; 3] = [&[family, self.protocol, 0, 0], &states, &[0; 48]];
             let mut count = 0;
-            socket.list_checked(SOCK_DIAG_BY_FAMILY, &request, |message| {
+            socket.list(SOCK_DIAG_BY_FAMILY, &request, |message| {
                 count += 1;
                 if count <= self.limit {
-                    addresses.extend(parse_message(message.body));
+                    addresses.insert(parse_message(message.body).ok_or(Malformed)?);
                 }
+                Ok(())
             })?;
         }
         Ok(addresses)

@@ -15,7 +15,7 @@ use crate::{
     DataPlaneFailure, Endpoint, Forwarding, Host, HostProfile, Interface, NetNs, Network, Protocol,
     PublishOn, PublishedPort, Service, State, UpdateError, Vni, Workload,
     driver::reconciler::Reconciler,
-    kernel::{port_history::PortHistory, underlay},
+    kernel::{host_routes::RouteCache, port_history::PortHistory, underlay},
     model::{
         gateway::{GatewayAddresses, GatewayBridge},
         link_names::name,
@@ -65,8 +65,12 @@ fn program_host(
     user_plane: &UserPlaneHandle,
 ) -> Result<Vec<DataPlaneFailure>, DataPlaneFailure> {
     let mut state = example_state(Arc::clone(&workload)).map_err(example_failure)?;
-    let underlay = Underlay::read(host_addr(1), underlay::KernelFeatures::probe())
-        .map_err(DataPlaneFailure::of_host)?;
+    let underlay = Underlay::read(
+        host_addr(1),
+        underlay::KernelFeatures::probe(),
+        &mut RouteCache::default(),
+    )
+    .map_err(DataPlaneFailure::of_host)?;
     let mut reconciler =
         Reconciler::new(user_plane.clone(), Arc::default(), PortHistory::default());
 

@@ -8,7 +8,7 @@ use overlay_linux::{
 };
 use tokio::{
     io::{Interest, unix::AsyncFd},
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 
 use crate::{driver::budget::Budget, kernel::host::is_own_link_group, pace::Pace};
@@ -17,7 +17,7 @@ use crate::{driver::budget::Budget, kernel::host::is_own_link_group, pace::Pace}
 pub(crate) struct KernelChanges {
     /// `None` if subscribing failed, which leaves only the periodic checks.
     notifications: Option<AsyncFd<Notifications>>,
-    /// When to run a follow-up pass, in case foreign changes were hidden among our own.
+    /// When to run a pass: at once after a foreign change, or a little later in case one was hidden among our own.
     confirmation: Option<Instant>,
     /// Whether links, addresses or routes have changed since the kernel was last read.
     has_link_changes: bool,
@@ -46,36 +46,46 @@ impl KernelChanges {
         }
     }
 
-    /// Waits until there may be foreign changes, and until the budget permits a pass.
-    pub(crate) async fn changed(&mut self) {
-        while !self.wait_for_confirmation_or_notification().await {
+    /// Waits until there may be foreign changes, and until the budget permits a pass. `have_rules_changed` tells
+    /// whether the latest changes of nf_tables concern us.
+    pub(crate) async fn changed(&mut self, mut have_rules_changed: impl FnMut() -> bool) {
+        // Keep taking in notifications while we wait for the budget. If they overflowed, we could no longer tell
+        // that our own tables are untouched.
+        while !self.wait_for_pass_or_notification().await {
+            let changes = self.discard_notifications();
+            let has_rules = changes.nftables && have_rules_changed();
+            let has_links = changes.links || changes.addresses || changes.routes;
+
             // Some effects of our repairs are reported late. Reacting to those would delay the next
             // workload, so leave them to the follow-up pass if one is already scheduled.
-            let changes = self.discard_notifications();
-            if changes.nftables || (!changes.is_empty() && self.confirmation.is_none()) {
+            if has_rules || (has_links && self.confirmation.is_none()) {
                 // Addresses do not count, because every router advertisement renews them.
-                if changes.nftables || changes.routes {
+                if has_rules || changes.routes {
                     self.pace.hurry();
                 }
                 self.confirmation = Some(Instant::now());
-                break;
             }
         }
-
-        // The budget stops us from spinning when another program keeps undoing our repairs.
-        sleep(self.budget.delay(Instant::now().into_std())).await;
     }
 
-    /// Returns `true` if the follow-up pass is due, and `false` if a notification arrived first.
-    async fn wait_for_confirmation_or_notification(&self) -> bool {
+    /// Returns `true` if a pass is due, and `false` if a notification arrived first.
+    async fn wait_for_pass_or_notification(&self) -> bool {
+        // The budget stops us from spinning when another program keeps undoing our repairs.
+        let now = Instant::now();
+        let permitted = now + self.budget.delay(now.into_std());
+        let due = self.confirmation.map(|time| time.max(permitted));
+        if due == Some(now) {
+            return true;
+        }
+
         let notified = async {
             match &self.notifications {
                 Some(notifications) => drop(notifications.readable().await),
                 None => pending().await,
             }
         };
-        let confirmation_is_due = async {
-            match self.confirmation {
+        let is_due = async {
+            match due {
                 Some(time) => sleep_until(time).await,
                 None => pending().await,
             }
@@ -83,7 +93,7 @@ impl KernelChanges {
 
         tokio::select! {
             () = notified => false,
-            () = confirmation_is_due => true,
+            () = is_due => true,
         }
     }
 
@@ -173,14 +183,14 @@ mod tests {
         bans.table(TableKey::ip("bans"));
         let mut nft = Nft::open().unwrap();
         nft.reconcile(&bans).unwrap();
-        kernel.changed().await;
+        kernel.changed(|| true).await;
         assert!(!kernel.forget());
 
         // A rule must not cancel the follow-up of a pass that has changed links.
         netlink.set_up(&name("lo")).unwrap();
         kernel.ignore_own_changes(|| true);
         nft.clear().unwrap();
-        kernel.changed().await;
+        kernel.changed(|| true).await;
         assert!(kernel.forget());
     }
 }

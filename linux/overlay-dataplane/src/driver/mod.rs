@@ -4,7 +4,7 @@
 //! | cause | the pass reads |
 //! |---|---|
 //! | an update, or [`sync`](crate::DataPlane::sync) | nothing: it applies the differences to the last pass, if there are any |
-//! | the kernel announces a change by another program | the links, and the rules if they have changed |
+//! | the kernel announces a change by another program | the links, our rules and the firewall, each if it has changed |
 //! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; if no other program has changed anything, only new namespaces or [nothing](crate::driver::check_schedule) |
 
 pub(crate) mod announcements;
@@ -332,7 +332,7 @@ enum Cause {
     Update,
     /// Another program may have changed the kernel's state.
     Notification,
-    /// The same, but only for the host's nf_tables rules, as after each ban by fail2ban.
+    /// The same, but only for our nf_tables rules or the host's firewall, as after each ban by fail2ban.
     ForeignRules,
     /// It is time for the regular check.
     Timer,
@@ -443,11 +443,16 @@ impl Driver<'_> {
                     self.shared.changed.notified().await;
                 };
 
+                let have_rules_changed = || {
+                    let passes = self.passes.as_mut();
+                    passes.is_none_or(|passes| passes.reconciler.have_rules_changed())
+                };
+
                 tokio::select! {
                     biased;
                     () = self.shared.changed.notified(), if prefers_updates => Cause::Update,
                     () = sleep_until(self.next_check), if may_check => Cause::Timer,
-                    () = self.kernel.changed(), if may_repair => Cause::Notification,
+                    () = self.kernel.changed(have_rules_changed), if may_repair => Cause::Notification,
                     () = update => Cause::Update,
                 }
             };

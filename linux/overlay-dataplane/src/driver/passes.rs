@@ -10,10 +10,11 @@ use crate::{
     connections::Departures,
     health::path_mtu,
     kernel::{
+        host_routes::RouteCache,
         links,
         port_history::PortHistory,
         tap::{Pins, Routers},
-        underlay::KernelFeatures,
+        underlay::{KernelFeatures, reverse_path_filters},
     },
     model::{
         topology::{DesiredState, LocalWorkload, Topology},
@@ -29,6 +30,7 @@ pub(super) struct Passes {
     kernel: KernelFeatures,
     /// `None` if the host's interfaces have to be read.
     underlay: Option<Underlay>,
+    host_routes: RouteCache,
     pub(super) topologies: TopologyBuilder,
     /// The report of the last pass, if another one for the same description would have nothing to retry.
     settled: Option<Report>,
@@ -49,6 +51,7 @@ impl Passes {
             routers: Routers::new(Pins::new(&shared.config.state_dir)),
             kernel: KernelFeatures::probe(),
             underlay: None,
+            host_routes: RouteCache::default(),
             topologies: TopologyBuilder::default(),
             settled: None,
             has_changed_own_objects: false,
@@ -86,11 +89,14 @@ impl Passes {
 
         // Another program may also have changed the host's addresses or MTU, from which the
         // topology is built.
-        if cause != Cause::Update {
-            self.underlay = None;
-        }
         if matches!(cause, Cause::Notification | Cause::Timer) {
+            self.underlay = None;
             self.routers.forget();
+        }
+        if cause == Cause::ForeignRules
+            && let Some(underlay) = &mut self.underlay
+        {
+            underlay.reverse_path_filters = reverse_path_filters();
         }
 
         let desired = match self.desired_state(shared) {
@@ -203,7 +209,7 @@ impl Passes {
             Some(underlay) => underlay,
             None => Underlay {
                 gro_port: shared.config.gro_port,
-                ..Underlay::read(shared.config.addr, self.kernel)
+                ..Underlay::read(shared.config.addr, self.kernel, &mut self.host_routes)
                     .map_err(DataPlaneFailure::of_host)?
             },
         };

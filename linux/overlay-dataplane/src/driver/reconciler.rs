@@ -90,8 +90,9 @@ impl Reconciler {
         self.distrust_rules();
     }
 
-    /// Makes the next pass read the host's rules if another program has changed any.
+    /// Makes the next pass read our tables and the host's firewall, each if another program has changed it.
     pub(crate) fn distrust_rules(&mut self) {
+        self.rules.note_firewall_changes();
         if let Some(last) = &mut self.last {
             last.is_trusted = false;
         }
@@ -123,10 +124,16 @@ impl Reconciler {
             && self.namespaces.are_intact(netlink, topology)
     }
 
-    /// Whether no other program has changed the host's rules since the last pass. After a failure with the
-    /// firewall we cannot tell, and leave that to the periodic check.
+    /// Whether another program may have changed our tables or the host's firewall since the last pass. Its
+    /// other tables do not count.
+    pub(crate) fn have_rules_changed(&mut self) -> bool {
+        !self.rules.are_unchanged() || self.rules.has_firewall_changed()
+    }
+
+    /// Whether the pass that has just run has missed no such change. After a failure with the firewall, we leave
+    /// that to the periodic check.
     pub(crate) fn rules_are_unchanged(&mut self) -> bool {
-        self.rules.has_firewall_failure() || self.rules.are_unchanged()
+        self.rules.has_firewall_failure() || !self.have_rules_changed()
     }
 
     /// The state that the last pass applied.

@@ -8,14 +8,14 @@ use std::{
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use nix::{errno::Errno, net::if_::if_nametoindex};
-use overlay_linux::link::{Interface, LinkName, Route};
+use overlay_linux::link::{Interface, LinkName};
 
 pub use crate::kernel::routing_mesh::uplinks::uplink_mark;
 pub use crate::model::link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE};
 use crate::{
     dns,
-    kernel::netlink,
-    model::{gateway::GatewayBridge, underlay::is_reachable},
+    kernel::{host_routes::NetworkSurvey, netlink},
+    model::gateway::GatewayBridge,
 };
 
 /// Address ranges that the host already uses and overlay subnets should avoid. Both lists are sorted.
@@ -67,42 +67,12 @@ pub fn gateway_candidates() -> impl Iterator<Item = Ipv4Net> {
 pub fn networks_in_use(dns_servers: &[IpAddr]) -> io::Result<NetworksInUse> {
     let netlink = netlink::open_netlink().map_err(io::Error::other)?;
     let interfaces = netlink.interfaces().map_err(io::Error::other)?;
-    let routes = netlink.routes_of_all_tables().map_err(io::Error::other)?;
-    Ok(networks_of_others(&interfaces, &routes, dns_servers))
-}
 
-/// Collects the networks of these interfaces and routes, ignoring the data plane's own links.
-pub(crate) fn networks_of_others(
-    interfaces: &[Interface],
-    routes: &[Route],
-    dns_servers: &[IpAddr],
-) -> NetworksInUse {
-    let mut own_links = BTreeSet::new();
-    let mut addresses = Vec::new();
-    for interface in interfaces {
-        if is_own_link(interface) {
-            own_links.insert(&interface.name);
-        } else {
-            addresses.extend(&interface.addresses);
-        }
-    }
-
-    let mut of_others = Vec::new();
-    let mut dns_servers = dns_servers.to_vec();
-    for route in routes.iter().filter(|route| route.table != Route::LOCAL) {
-        if !route
-            .dev
-            .as_ref()
-            .is_some_and(|device| own_links.contains(device))
-        {
-            of_others.push(route.clone());
-        } else if route.via.is_some() {
-            // The host may use a DNS server inside an overlay network that we expose to it. That
-            // must not make the network conflict with itself.
-            dns_servers.retain(|server| !route.dest.contains(server));
-        }
-    }
-    select_networks(&addresses, &of_others, &dns_servers)
+    let mut survey = NetworkSurvey::new(&interfaces, dns_servers);
+    netlink
+        .for_each_route(|entry| survey.add(entry))
+        .map_err(io::Error::other)?;
+    Ok(survey.finish())
 }
 
 /// Whether a network lies entirely in private address space: RFC 1918, the shared range of RFC
@@ -190,40 +160,6 @@ fn free_gateway(lists: &[&[IpNet]]) -> Option<Ipv4Net> {
     })
 }
 
-fn select_networks(addresses: &[IpNet], routes: &[Route], dns_servers: &[IpAddr]) -> NetworksInUse {
-    let mut attached = BTreeSet::new();
-    for address in addresses
-        .iter()
-        .filter(|address| is_reachable(&address.addr()))
-    {
-        attached.insert(address.trunc());
-    }
-
-    let routers = routes.iter().filter_map(|route| route.via);
-    for server in routers.chain(dns_servers.iter().copied()) {
-        if is_reachable(&server) && !attached.iter().any(|net| net.contains(&server)) {
-            attached.insert(IpNet::from(server));
-        }
-    }
-
-    // An overlay network with this subnet would hide the gateway from its workloads.
-    attached.insert(GatewayBridge::IPV6_SUBNET.into());
-
-    // Considering only private ranges skips default routes, and the /1 halves that VPNs split them
-    // into.
-    let mut routed = BTreeSet::new();
-    for route in routes {
-        if is_private(route.dest) && !attached.contains(&route.dest) {
-            routed.insert(route.dest);
-        }
-    }
-
-    NetworksInUse {
-        attached: attached.into_iter().collect(),
-        routed: routed.into_iter().collect(),
-    }
-}
-
 const PRIVATE_NETWORKS: [IpNet; 5] = [
     IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8)),
     IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10)),
@@ -234,37 +170,7 @@ const PRIVATE_NETWORKS: [IpNet; 5] = [
 
 #[cfg(test)]
 mod tests {
-    use overlay_linux::link::LinkName;
-
     use super::*;
-
-    #[test]
-    fn addresses_routers_and_dns_servers_are_attached_and_private_routes_are_routed() {
-        let addresses = nets(&["127.0.0.1/8", "192.0.2.7/24", "10.0.1.3/32", "fe80::1/64"]);
-        let routes = [
-            Route::default_via("192.0.2.1".parse().unwrap()),
-            Route::via("10.0.0.0/16".parse().unwrap(), "10.0.0.1".parse().unwrap()),
-            on_link("10.0.0.1/32", "eth1"),
-            on_link("192.0.2.0/24", "eth0"),
-            on_link("0.0.0.0/1", "tun0"),
-            on_link("8.0.0.0/5", "tun0"),
-            on_link("10.0.0.0/8", "tun0"),
-            on_link("fd00:1::/48", "tun0"),
-            on_link("ff00::/8", "eth0"),
-        ];
-        let servers =
-            ["127.0.0.53", "192.0.2.53", "10.9.9.9", "::1"].map(|addr| addr.parse().unwrap());
-
-        let in_use = select_networks(&addresses, &routes, &servers);
-
-        let mut attached = nets(&["10.0.0.1/32", "10.0.1.3/32", "10.9.9.9/32", "192.0.2.0/24"]);
-        attached.push(GatewayBridge::IPV6_SUBNET.into());
-        assert_eq!(in_use.attached, attached);
-        assert_eq!(
-            in_use.routed,
-            nets(&["10.0.0.0/8", "10.0.0.0/16", "fd00:1::/48"])
-        );
-    }
 
     #[test]
     fn the_gateway_avoids_routed_networks_as_long_as_that_is_possible() {
@@ -283,9 +189,5 @@ mod tests {
 
     fn nets(texts: &[&str]) -> Vec<IpNet> {
         texts.iter().map(|text| text.parse().unwrap()).collect()
-    }
-
-    fn on_link(net: &str, dev: &str) -> Route {
-        Route::on_link(net.parse().unwrap(), LinkName::new(dev).unwrap())
     }
 }

@@ -198,10 +198,5 @@ fn destinations(
 
 /// A network of the host that overlaps with `dest`, and that a route to `dest` would shadow.
 fn hidden_network(topology: &Topology, dest: IpNet) -> Option<IpNet> {
-    topology
-        .underlay
-        .networks
-        .iter()
-        .copied()
-        .find(|net| net.contains(&dest) || dest.contains(net))
+    topology.underlay.networks.find_overlap(dest)
 }

@@ -8,7 +8,7 @@ use crate::kernel::routing_mesh::uplinks;
 pub(crate) fn ownership() -> Ownership {
     ownership_of_links()
         .with_tables(uplinks::TABLES)
-        .with_rules(uplinks::RULE_PREFERENCE..=uplinks::RULE_PREFERENCE)
+        .with_rules(uplinks::RULE_PREFERENCES)
 }
 
 pub(crate) fn ownership_of_links() -> Ownership {

@@ -13,7 +13,10 @@ use std::{
     io,
 };
 
-use overlay_linux::nft::{Fragments, Ruleset};
+use overlay_linux::{
+    firewall::Firewall,
+    nft::{Fragments, Ruleset},
+};
 
 use crate::{
     NetworkId, PortKey,
@@ -22,7 +25,12 @@ use crate::{
         echo_device, host_access,
         link_indexes::LinkIndexes,
         links::RouteClaims,
-        masquerade, routing_mesh, steering, switch, tunnel_traffic,
+        masquerade,
+        routing_mesh::{
+            self, forward_chains,
+            input_rules::{self, Admission},
+        },
+        steering, switch, tunnel_traffic,
     },
     model::topology::{DesiredState, Mode, OverlayNetwork, Topology},
 };
@@ -34,6 +42,10 @@ pub(super) struct RuleFragments {
     /// `None` if it could not be prepared, which keeps the devices of all workloads closed.
     finisher: Option<Finisher>,
     host_routes: RouteClaims,
+    /// The host's firewall, as it was last read. Call [`follow_firewall`](Self::follow_firewall) after changing
+    /// this or the admission.
+    pub(super) firewall: Option<Firewall>,
+    pub(super) admission: Admission,
     /// How many fragments have been built so far.
     #[cfg(test)]
     pub(super) built: usize,
@@ -46,6 +58,8 @@ enum Fragment {
     Host,
     /// The chains that the access policies of all ports and workloads share.
     Policies,
+    /// The chains that are derived from the host's firewall.
+    Firewall,
     Network(NetworkId),
     /// The limits of a published port.
     Port(PortKey),
@@ -106,6 +120,15 @@ impl RuleFragments {
         (from, to)
     }
 
+    /// Like [`update`](Self::update), for the chains that are derived from the firewall.
+    pub(super) fn follow_firewall(
+        &mut self,
+        state: &DesiredState,
+        indexes: &LinkIndexes,
+    ) -> (Ruleset, Ruleset) {
+        self.build([Fragment::Firewall].into(), state, indexes)
+    }
+
     /// All rules, for the state that the fragments were last built from.
     pub(super) fn to_ruleset(&self, state: &DesiredState) -> Ruleset {
         let mut ruleset = self.union.to_ruleset();
@@ -120,7 +143,7 @@ impl RuleFragments {
 
     /// The fragments that exist, or that a topology needs.
     fn all(&self, topology: &Topology) -> BTreeSet<Fragment> {
-        let mut all = BTreeSet::from([Fragment::Host, Fragment::Policies]);
+        let mut all = BTreeSet::from([Fragment::Host, Fragment::Policies, Fragment::Firewall]);
         all.extend(self.union.keys().cloned());
         all.extend(topology.overlays.keys().cloned().map(Fragment::Network));
         all.extend(topology.namespaces.keys().copied().map(Fragment::Namespace));
@@ -211,6 +234,11 @@ impl RuleFragments {
                 if let Some(ingress) = &topology.ingress {
                     add_tunnel(&mut rules, topology, &ingress.network);
                 }
+            }
+            Fragment::Firewall => {
+                let firewall = self.firewall.as_ref();
+                input_rules::add_chains(&mut rules, firewall, topology.gateway, self.admission);
+                forward_chains::add_base_chains(&mut rules, firewall, topology);
             }
             Fragment::Policies => boundary::add_policies(&mut rules, topology),
             Fragment::Network(id) => {

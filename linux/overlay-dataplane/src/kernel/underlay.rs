@@ -5,21 +5,23 @@ use std::{
     fs,
     net::IpAddr,
     path::Path,
+    sync::Arc,
 };
 
 use ipnet::IpNet;
 use overlay_core::Vni;
 use overlay_linux::{
     firewall::Firewall,
-    link::{Desired, Feature, Interface, IpVersion, Link, LinkError, Netlink, Route, Vxlan},
+    link::{Desired, Feature, Interface, IpVersion, Link, LinkError, Netlink, Vxlan},
     netns::NetNs,
 };
 
 use crate::{
     kernel::{
-        host::{external_interfaces, is_external, is_own_link, networks_of_others},
+        host::{external_interfaces, is_external, is_own_link},
+        host_routes::{HostRoutes, RouteCache},
         netlink,
-        routing_mesh::{can_rewrite_packets, uplinks},
+        routing_mesh::can_rewrite_packets,
         steering,
     },
     model::{
@@ -48,9 +50,12 @@ impl KernelFeatures {
 
 impl Underlay {
     /// Reads the interfaces of the calling thread's namespace.
-    pub(crate) fn read(addr: IpAddr, kernel: KernelFeatures) -> Result<Self, LinkError> {
-        let netlink = netlink::open_netlink()?;
-        let interfaces = netlink.interfaces()?;
+    pub(crate) fn read(
+        addr: IpAddr,
+        kernel: KernelFeatures,
+        cache: &mut RouteCache,
+    ) -> Result<Self, LinkError> {
+        let (interfaces, routes) = cache.read(&netlink::open_netlink()?)?;
 
         let interface = interfaces
             .iter()
@@ -71,17 +76,10 @@ impl Underlay {
             }
         }
 
-        let mut routes = netlink.routes_of_all_tables()?;
-        let in_use = networks_of_others(&interfaces, &routes, &[]);
-        let is_ipv6_only = !has_default_route(&routes, IpVersion::V4)
-            && (addr.is_ipv6() || has_default_route(&routes, IpVersion::V6));
-
-        // The remaining uses of the routes are for telling uplinks apart, which takes at least two interfaces.
-        if devices.len() < 2 {
-            routes.clear();
-        }
-        let bridges = find_bridges(&interfaces, &routes, addr);
-        let uplinks = uplinks::find(&interfaces, &devices, routes);
+        let is_ipv6_only = !routes.has_default(IpVersion::V4)
+            && (addr.is_ipv6() || routes.has_default(IpVersion::V6));
+        let bridges = find_bridges(&interfaces, routes, addr);
+        let uplinks = routes.by_link.uplinks(&interfaces, &devices);
 
         // Never accept tunnel packets from a container bridge, where a container could pose as a peer.
         let candidates = interfaces.iter().filter(|interface| {
@@ -109,7 +107,7 @@ impl Underlay {
             devices,
             addresses,
             other_addresses,
-            networks: [in_use.attached, in_use.routed].concat(),
+            networks: Arc::clone(&routes.networks),
             tunnel_devices,
             bridge_netfilter: steering::bridge_netfilter().filter(|_| !bridges.is_empty()),
             bridges,
@@ -119,9 +117,7 @@ impl Underlay {
             can_rewrite_packets: kernel.rewrites_packets,
             gro_port: None,
             ipv6: HostIpv6::read(&interfaces),
-            // Reading fails while the rules are being changed. Needless reverse paths only cost some speed.
-            reverse_path_filters: Firewall::reverse_path_filters()
-                .unwrap_or_else(|_| vec![IpVersion::V4, IpVersion::V6]),
+            reverse_path_filters: reverse_path_filters(),
             is_ipv6_only,
         })
     }
@@ -168,11 +164,10 @@ impl HostIpv6 {
     }
 }
 
-/// A VPN's pair of /1 routes counts too.
-fn has_default_route(routes: &[Route], version: IpVersion) -> bool {
-    routes
-        .iter()
-        .any(|route| route.dest.prefix_len() <= 1 && IpVersion::of(route.dest.addr()) == version)
+/// The IP versions for which the host's firewall has a reverse path filter.
+pub(crate) fn reverse_path_filters() -> Vec<IpVersion> {
+    // Reading fails while iptables-legacy is changing the rules. Needless reverse paths only cost some speed.
+    Firewall::reverse_path_filters().unwrap_or_else(|_| vec![IpVersion::V4, IpVersion::V6])
 }
 
 /// Whether the kernel supports IPv6, even if it is disabled.
@@ -225,7 +220,7 @@ fn leads_to_address(
 /// plugins all let the user choose them.
 fn find_bridges(
     interfaces: &[Interface],
-    routes: &[Route],
+    routes: &HostRoutes,
     tunnel_addr: IpAddr,
 ) -> BTreeMap<String, Bridge> {
     let mut bridges = BTreeMap::new();
@@ -242,10 +237,7 @@ fn find_bridges(
             .iter()
             .filter(|interface| interface.master.as_ref() == name)
             .any(|port| port.kind != "veth")
-            || routes
-                .iter()
-                .filter(|route| route.table == Route::MAIN && route.dest.prefix_len() == 0)
-                .any(|route| route.dev.as_ref() == name)
+            || routes.by_link.has_main_default(bridge.index)
             || bridge.addresses.iter().any(|net| net.addr() == tunnel_addr);
         let kind = if leads_to_machines {
             Bridge::Machines

@@ -3,12 +3,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    iter,
     net::IpAddr,
+    sync::Arc,
 };
 
 use ipnet::IpNet;
 use overlay_core::mtu;
-use overlay_linux::link::{IpVersion, Route};
+use overlay_linux::link::{IpVersion, Route, Rule};
 
 use crate::{GroPort, HostProfile};
 
@@ -32,8 +34,8 @@ pub(crate) struct Underlay {
     /// The addresses on the remaining interfaces that are not ours, such as a service address on `lo`.
     /// Published ports are open there too.
     pub(crate) other_addresses: BTreeSet<IpAddr>,
-    /// The networks that the host has specific routes to, excluding ours.
-    pub(crate) networks: Vec<IpNet>,
+    /// The networks that the host has specific routes to, excluding ours. A router can have very many.
+    pub(crate) networks: Arc<NetworkSet>,
     /// The `devices` on which tunnel packets can arrive, regardless of the return route.
     pub(crate) tunnel_devices: BTreeSet<String>,
     /// The bridges of other programs, by name.
@@ -56,6 +58,10 @@ pub(crate) struct Underlay {
     /// Identifies the loaded `br_netfilter`, if the host has both that module and a bridge that is not ours.
     pub(crate) bridge_netfilter: Option<u64>,
 }
+
+/// Networks without host bits, sorted so that a search among a million of them is quick.
+#[derive(Debug, Default, Eq, PartialEq)]
+pub(crate) struct NetworkSet(Vec<IpNet>);
 
 /// The kind of interface through which the tunnels leave, as far as the fast path cares.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -97,8 +103,10 @@ pub(crate) enum HostIpv6 {
 pub(crate) struct Uplink {
     /// The mark of its connections, which is also the number of its table.
     pub(crate) mark: u32,
-    /// The routes through it, in that table.
+    /// The copies of the routes through it, in that table.
     pub(crate) routes: Vec<Route>,
+    /// The rules that select the host's own tables, for the routes that are not copied.
+    pub(crate) lookups: BTreeSet<Rule>,
 }
 
 /// The state of the host's forwarding sysctls.
@@ -172,6 +180,24 @@ impl Underlay {
     }
 }
 
+impl NetworkSet {
+    pub(crate) fn new(mut networks: Vec<IpNet>) -> Self {
+        networks.sort();
+        networks.shrink_to_fit();
+        Self(networks)
+    }
+
+    /// The smallest network that contains `net`, or else one that lies within it.
+    pub(crate) fn find_overlap(&self, net: IpNet) -> Option<IpNet> {
+        let net = net.trunc();
+        let around = iter::successors(Some(net), IpNet::supernet)
+            .find(|supernet| self.0.binary_search(supernet).is_ok());
+
+        let next = self.0.get(self.0.partition_point(|other| *other < net));
+        around.or(next.copied().filter(|next| net.contains(next)))
+    }
+}
+
 impl HostIpv6 {
     pub(crate) const fn is_enabled(&self) -> bool {
         matches!(self, Self::Enabled { .. })
@@ -190,6 +216,24 @@ pub(crate) fn is_reachable(ip: &IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_network_overlaps_with_those_around_and_within_it() {
+        let networks = ["10.1.2.0/24", "10.1.0.0/16", "10.3.4.5/32", "fd00:1::/48"];
+        let set = NetworkSet::new(networks.map(|net| net.parse().unwrap()).to_vec());
+
+        for (net, overlap) in [
+            ("10.1.2.3/32", Some("10.1.2.0/24")),
+            ("10.1.3.0/24", Some("10.1.0.0/16")),
+            ("10.2.0.0/16", None),
+            ("10.3.0.0/16", Some("10.3.4.5/32")),
+            ("10.4.0.0/16", None),
+            ("fd00::/16", Some("fd00:1::/48")),
+        ] {
+            let found = set.find_overlap(net.parse().unwrap());
+            assert_eq!(found, overlap.map(|net| net.parse().unwrap()), "{net}");
+        }
+    }
 
     #[test]
     fn addresses_that_mean_nothing_to_other_hosts_are_not_reachable() {

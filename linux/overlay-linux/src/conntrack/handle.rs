@@ -8,7 +8,7 @@ use nix::libc::NETLINK_NETFILTER;
 use super::entry::{Entry, port_filter};
 use super::error::ConntrackError;
 use crate::link::IpVersion;
-use crate::netlink::{RequestError, Socket, find_u32, netfilter_header};
+use crate::netlink::{Malformed, RequestError, Socket, find_u32, netfilter_header};
 use crate::netns::NetNs;
 
 /// A handle to the conntrack table of the network namespace in which it was opened, usable from any
@@ -92,9 +92,9 @@ impl Conntrack {
         self.sockets()
             .delete
             .request(kind, 0, &[&header], |message| {
-                if let Some((_, attributes)) = message.netfilter() {
-                    count = find_u32(attributes, STATS_ENTRIES);
-                }
+                let (_, attributes) = message.netfilter()?;
+                count = find_u32(attributes, STATS_ENTRIES);
+                Ok(())
             })
             .map_err(|error| ConntrackError::list(operation, error))?;
 
@@ -210,23 +210,13 @@ impl Sockets {
 
         let kind = (SUBSYSTEM << 8) | GET;
         let header = netfilter_header(family, 0);
-        let mut is_malformed = false;
         self.list
             .list(kind, &[&header, filter], |message| {
-                let entry = message
-                    .netfilter()
-                    .and_then(|(_, attributes)| Entry::parse(attributes));
-                match entry {
-                    Some(entry) => each(&mut self.delete, entry),
-                    None => is_malformed = true,
-                }
+                let (_, attributes) = message.netfilter()?;
+                each(&mut self.delete, Entry::parse(attributes).ok_or(Malformed)?);
+                Ok(())
             })
-            .map_err(|error| ConntrackError::list(operation, error))?;
-
-        if is_malformed {
-            return Err(ConntrackError::Malformed { operation });
-        }
-        Ok(())
+            .map_err(|error| ConntrackError::list(operation, error))
     }
 }
 
@@ -240,7 +230,7 @@ fn delete(socket: &mut Socket, entry: &Entry) -> Result<bool, ConntrackError> {
         return Err(ConntrackError::Malformed { operation });
     };
 
-    match socket.request((SUBSYSTEM << 8) | DELETE, 0, &[&header, id], |_| ()) {
+    match socket.request((SUBSYSTEM << 8) | DELETE, 0, &[&header, id], |_| Ok(())) {
         Ok(()) => Ok(true),
         Err(RequestError::Rejected {
             errno: Errno::ENOENT,

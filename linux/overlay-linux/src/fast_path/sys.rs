@@ -95,7 +95,7 @@ impl Map {
         };
         Ok(Self {
             fd,
-            name: text(&info.name).unwrap_or_default(),
+            name: text(&info.name),
             key_len: info.key_len as usize,
             value_len: info.value_len as usize,
             buffer_len,
@@ -198,7 +198,7 @@ impl Loaded {
         // Logging slows the verifier down, so it is only worth a second attempt.
         let mut log = vec![0; LOG_LEN];
         Self::load(name, instructions, license, Some(&mut log)).map_err(|_| {
-            let log = text(&log).unwrap_or_default();
+            let log = text(&log);
             let mut lines = Vec::from_iter(log.lines().rev().take(LOG_LINES));
             if lines.is_empty() {
                 return error;
@@ -279,7 +279,7 @@ impl Loaded {
         Ok(Self {
             fd,
             id: info.id,
-            name: text(&info.name).unwrap_or_default(),
+            name: text(&info.name),
             map_ids,
         })
     }

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     link::IpVersion,
-    netlink::{Attributes, Socket, find, find_str},
+    netlink::{Attributes, Fields, Malformed, Socket, find, find_str},
 };
 
 /// The qdiscs of a network namespace at one moment. Links are given by their indexes.
@@ -93,15 +93,14 @@ impl TrafficControl {
             libc::RTM_GETQDISC,
             &[&Header::default().emit()],
             |message| {
-                let Some((header, attributes)) = Header::parse(message.body) else {
-                    return;
-                };
-                let kind = find_str(attributes, TCA_KIND).unwrap_or_default();
+                let (header, attributes) = Header::parse(message.body)?;
+                let kind = find_str(attributes, TCA_KIND).ok_or(Malformed)?;
                 if header.parent == TC_H_CLSACT {
                     hooks.insert(header.link, kind);
                 } else if kind != "noqueue" {
                     queueing.insert(header.link);
                 }
+                Ok(())
             },
         )?;
         Ok(Self {
@@ -286,11 +285,11 @@ impl TrafficControl {
         self.socket
             .list(libc::RTM_GETTFILTER, &[&all.emit()], |message| {
                 // Each priority starts with an entry that has no handle and is not a filter.
-                if let Some((header, attributes)) = Header::parse(message.body)
-                    && header.handle != 0
-                {
+                let (header, attributes) = Header::parse(message.body)?;
+                if header.handle != 0 {
                     filters.add(header, find(attributes, TCA_OPTIONS).unwrap_or_default());
                 }
+                Ok(())
             })?;
         Ok(filters)
     }
@@ -305,7 +304,7 @@ impl TrafficControl {
         let attributes = attributes.finish().expect("they are short");
         Ok(self
             .socket
-            .request(kind, flags, &[&header.emit(), attributes], |_| {})?)
+            .request(kind, flags, &[&header.emit(), attributes], |_| Ok(()))?)
     }
 }
 
@@ -343,19 +342,21 @@ impl Header {
     }
 
     /// Also returns the attributes that follow.
-    fn parse(body: &[u8]) -> Option<(Self, &[u8])> {
-        let (header, attributes) = body.split_first_chunk::<20>()?;
-        let words = header.as_chunks::<4>().0.first_chunk::<5>()?;
+    fn parse(body: &[u8]) -> Result<(Self, &[u8]), Malformed> {
+        let (header, fields) = Fields::after_header::<20>(body)?;
+        let words = header
+            .as_chunks::<4>()
+            .0
+            .first_chunk::<5>()
+            .ok_or(Malformed)?;
         let [_family, link, handle, parent, info] = words.map(u32::from_ne_bytes);
-        Some((
-            Self {
-                link,
-                handle,
-                parent,
-                info,
-            },
-            attributes,
-        ))
+        let header = Self {
+            link,
+            handle,
+            parent,
+            info,
+        };
+        Ok((header, fields.bytes()))
     }
 
     fn emit(self) -> Vec<u8> {

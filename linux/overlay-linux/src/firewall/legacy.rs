@@ -148,7 +148,7 @@ pub(super) fn parse_table(
     let mut starts = BTreeMap::new();
     for (entry, next) in entries.iter().zip(entries.iter().skip(1)) {
         if entry.target.name == "ERROR" {
-            starts.insert(next.offset, text(entry.target.data)?);
+            starts.insert(next.offset, text(entry.target.data));
         }
     }
 
@@ -362,7 +362,7 @@ impl<'t> Extension<'t> {
         let ([_, _, name @ .., revision], data) = first.split_first_chunk::<32>()?;
 
         let extension = Self {
-            name: text(name)?,
+            name: text(name),
             revision: *revision,
             data,
         };

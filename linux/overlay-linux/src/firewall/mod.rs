@@ -25,7 +25,7 @@ use std::{fmt, io};
 
 use crate::{
     link::IpVersion,
-    nft::{Hook, Nft, TableKey},
+    nft::{ForeignChanges, Hook, Nft, TableKey},
     shell,
     shell::CommandLine,
 };
@@ -98,7 +98,7 @@ impl Firewall {
     /// Reads the rules of the calling thread's namespace. This never creates an iptables-legacy table.
     ///
     /// # Errors
-    /// The process lacks `CAP_NET_ADMIN`, or the rules changed while they were being read.
+    /// The process lacks `CAP_NET_ADMIN`, or an iptables-legacy table changed while it was being read.
     pub fn read() -> io::Result<Self> {
         Self::read_selected(|_| true)
     }
@@ -147,6 +147,12 @@ impl Firewall {
             tables.extend(legacy::read_tables(version, max_len)?);
         }
         Ok(Self { tables })
+    }
+
+    /// Whether reading it again could give another result after these changes.
+    #[must_use]
+    pub fn is_affected_by(&self, changes: &ForeignChanges) -> bool {
+        changes.affect(self.tables.iter().map(|table| &table.key))
     }
 
     /// Whether there are no filter tables.

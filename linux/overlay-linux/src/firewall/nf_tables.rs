@@ -9,8 +9,9 @@ use super::rules::{BaseChain, ByteRange, Condition, LargeSet, Rule, Table, maske
 use super::sets::{read_elements, value};
 use super::{Tool, matches, packet::Field};
 use crate::link::IpVersion;
-use crate::netlink::{Attributes, attributes, find, find_str, find_u32, text};
+use crate::netlink::{attributes, find, find_str, find_u32, text};
 use crate::nft::foreign_verdict::{Verdict, verdict};
+use crate::nft::lists::{Kind, Object};
 use crate::nft::uapi::*;
 use crate::nft::{Family, Nft, NftError, TableKey};
 
@@ -36,24 +37,21 @@ struct Loaded {
 impl Nft {
     /// The tables of other owners that filter IP packets, without their rules.
     pub(super) fn firewall_tables(&mut self) -> Result<Vec<Table>, NftError> {
-        let mut keys = Vec::new();
+        let mut tables = Vec::new();
         let foreign = self.table_names()?.foreign;
-        if !foreign.is_empty() {
-            let all = Attributes::default();
-            self.list("list tables", NFT_MSG_GETTABLE, 0, &all, |family, table| {
-                keys.extend(active_table(family, table).filter(|key| foreign.contains(key)));
-            })?;
+        if foreign.is_empty() {
+            return Ok(tables);
         }
 
-        let mut tables = Vec::new();
-        for key in keys {
-            let chains = self.list_in(&key, "list chains", NFT_MSG_GETCHAIN)?;
+        let chains = self.objects(Kind::Chain, None)?;
+        for table in self.objects(Kind::Table, None)? {
             let base_chains: Vec<_> = chains
                 .iter()
-                .filter_map(|chain| filter_chain(chain))
+                .filter(|chain| chain.table == table.table)
+                .filter_map(|chain| filter_chain(&chain.attributes))
                 .collect();
-            if !base_chains.is_empty() {
-                tables.push(empty_table(key, base_chains));
+            if foreign.contains(&table.table) && filters_ip(&table) && !base_chains.is_empty() {
+                tables.push(empty_table(table.table, base_chains));
             }
         }
         Ok(tables)
@@ -62,7 +60,7 @@ impl Nft {
     /// The devices on which other owners have ingress or egress chains, each with one such table.
     ///
     /// # Errors
-    /// The process lacks `CAP_NET_ADMIN`, or the rules changed while they were being read.
+    /// The process lacks `CAP_NET_ADMIN`.
     pub fn foreign_device_hooks(&mut self) -> Result<BTreeMap<String, TableKey>, NftError> {
         let mut devices = BTreeMap::new();
         for key in self.table_names()?.foreign {
@@ -70,10 +68,10 @@ impl Nft {
                 continue;
             }
 
-            for chain in self.list_in(&key, "list chains", NFT_MSG_GETCHAIN)? {
-                let hook = find(&chain, NFTA_CHAIN_HOOK).unwrap_or_default();
+            for chain in self.objects(Kind::Chain, Some(&key))? {
+                let hook = find(&chain.attributes, NFTA_CHAIN_HOOK).unwrap_or_default();
                 let list = attributes(find(hook, NFTA_HOOK_DEVS).unwrap_or_default());
-                let names = list.filter_map(|(_, name)| text(name));
+                let names = list.map(|(_, name)| text(name));
                 for name in names.chain(find_str(hook, NFTA_HOOK_DEV)) {
                     devices.insert(name, key.clone());
                 }
@@ -90,7 +88,10 @@ impl Nft {
     ) -> Result<BTreeMap<String, Vec<Rule>>, NftError> {
         let mut chains: BTreeMap<String, Vec<Rule>> = BTreeMap::new();
         let mut positions: BTreeMap<String, usize> = BTreeMap::new();
-        for rule in self.list_in(key, "list rules", NFT_MSG_GETRULE)? {
+        for Object {
+            attributes: rule, ..
+        } in self.objects(Kind::Rule, Some(key))?
+        {
             let chain = find_str(&rule, NFTA_RULE_CHAIN).unwrap_or_default();
             let position = positions.entry(chain.clone()).or_default();
             *position += 1;
@@ -112,32 +113,6 @@ impl Nft {
                 .extend(decoder.decode(&rule));
         }
         Ok(chains)
-    }
-
-    /// The attributes of a table's chains or rules.
-    fn list_in(
-        &mut self,
-        table: &TableKey,
-        operation: &'static str,
-        kind: u16,
-    ) -> Result<Vec<Vec<u8>>, NftError> {
-        let mut filter = Attributes::default();
-        filter.put_str(NFTA_CHAIN_TABLE, &table.name);
-
-        let mut objects = Vec::new();
-        self.list(
-            operation,
-            kind,
-            table.family.number(),
-            &filter,
-            |_, object| {
-                // The kernel does not apply the filter to every type of object.
-                if find_str(object, NFTA_CHAIN_TABLE).as_ref() == Some(&table.name) {
-                    objects.push(object.to_vec());
-                }
-            },
-        )?;
-        Ok(objects)
     }
 }
 
@@ -455,13 +430,10 @@ fn empty_table(key: TableKey, base_chains: Vec<BaseChain>) -> Table {
 }
 
 /// The key of a table that sees IP packets.
-fn active_table(family: u8, table: &[u8]) -> Option<TableKey> {
-    let family = Family::from_number(family)?;
-    let name = find_str(table, NFTA_TABLE_NAME)?;
-
-    let is_dormant = find_u32(table, NFTA_TABLE_FLAGS)? & NFT_TABLE_F_DORMANT != 0;
-    let is_ip = matches!(family, Family::Ip | Family::Ip6 | Family::Inet);
-    (is_ip && !is_dormant).then_some(TableKey { family, name })
+fn filters_ip(table: &Object) -> bool {
+    let flags = find_u32(&table.attributes, NFTA_TABLE_FLAGS).unwrap_or_default();
+    let is_ip = matches!(table.table.family, Family::Ip | Family::Ip6 | Family::Inet);
+    is_ip && flags & NFT_TABLE_F_DORMANT == 0
 }
 
 fn filter_chain(chain: &[u8]) -> Option<BaseChain> {

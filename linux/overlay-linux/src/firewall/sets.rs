@@ -7,7 +7,7 @@ use nix::libc::{AF_INET, NETLINK_NETFILTER};
 
 use super::rules::{ByteRange, LargeSet};
 use crate::{
-    netlink::{Attributes, Socket, attributes, find, find_str, find_u32, netfilter_header},
+    netlink::{Attributes, Fields, Socket, attributes, find, find_str, find_u32, netfilter_header},
     nft::{
         Nft, TableKey,
         foreign_verdict::{Verdict, verdict},
@@ -40,16 +40,12 @@ impl LargeSet {
 /// The elements of a set of nf_tables, unless their netlink form has more than `max_len` bytes. The cost does
 /// not depend on their real length.
 pub(super) fn read_elements(table: &TableKey, set: &str, max_len: usize) -> Option<Vec<Element>> {
-    let mut filter = Attributes::default();
-    filter
-        .put_str(NFTA_SET_ELEM_LIST_TABLE, &table.name)
-        .put_str(NFTA_SET_ELEM_LIST_SET, set);
-
     let mut listed = Vec::new();
-    let family = table.family.number();
-    Nft::list_within(max_len, NFT_MSG_GETSETELEM, family, &filter, |message| {
-        let list = find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-        listed.extend(attributes(list).map(|(_, element)| element.to_vec()));
+    let mut nft = Nft::open_within(max_len).ok()?;
+    nft.list_elements(table, set, |message| {
+        let list = Fields::new(message)?.nested(NFTA_SET_ELEM_LIST_ELEMENTS)?;
+        listed.extend(list.iter().map(|(_, element)| element.to_vec()));
+        Ok(())
     })
     .ok()?;
 
@@ -106,9 +102,9 @@ fn read_ipset(index: u16) -> Option<Vec<ByteRange>> {
             0,
             &[&header, by_index.finish()?],
             |message| {
-                name = message
-                    .netfilter()
-                    .and_then(|(_, reply)| find_str(reply, IPSET_ATTR_SETNAME));
+                let (_, reply) = message.netfilter()?;
+                name = find_str(reply, IPSET_ATTR_SETNAME);
+                Ok(())
             },
         )
         .ok()?;
@@ -118,7 +114,9 @@ fn read_ipset(index: u16) -> Option<Vec<ByteRange>> {
     let mut replies = Vec::new();
     socket
         .list(IPSET_CMD_LIST, &[&header, by_name.finish()?], |message| {
-            replies.extend(message.netfilter().map(|(_, reply)| reply.to_vec()));
+            let (_, reply) = message.netfilter()?;
+            replies.push(reply.to_vec());
+            Ok(())
         })
         .ok()?;
 

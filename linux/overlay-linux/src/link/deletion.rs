@@ -163,10 +163,10 @@ fn links_of(group: LinkGroup) -> LinkMessage {
     message
 }
 
-fn allow_missing(reply: Result<Vec<Message>, RequestError>) -> Result<(), RequestError> {
+fn allow_missing(reply: Result<(), RequestError>) -> Result<(), RequestError> {
     match reply {
         Err(error) if !is_missing(&error) => Err(error),
-        Ok(_) | Err(_) => Ok(()),
+        Ok(()) | Err(_) => Ok(()),
     }
 }
 

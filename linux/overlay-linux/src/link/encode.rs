@@ -366,7 +366,13 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     if route.dest.prefix_len() > 0 {
         attributes.push(RouteAttribute::Destination(route.dest.network().into()));
     }
-    attributes.extend(route.via.map(|via| RouteAttribute::Gateway(via.into())));
+    match route.via {
+        Some(via) if via.is_ipv4() == route.dest.addr().is_ipv4() => {
+            attributes.push(RouteAttribute::Gateway(via.into()));
+        }
+        Some(via) => attributes.push(RouteAttribute::Via(via.into())),
+        None => {}
+    }
     attributes.extend(index.map(RouteAttribute::Oif));
     attributes.extend(route.src.map(|src| RouteAttribute::PrefSource(src.into())));
     if let Some(mtu) = route.mtu {
@@ -419,6 +425,10 @@ pub(super) fn rule(rule: &Rule) -> RuleMessage {
     if let Some(mark) = rule.mark {
         attributes.push(RuleAttribute::FwMark(mark.value));
         attributes.push(RuleAttribute::FwMask(mark.mask));
+    }
+
+    if rule.skips_default_route {
+        attributes.push(RuleAttribute::SuppressPrefixLen(0));
     }
 
     attributes.extend(rule.from.map(|net| RuleAttribute::Source(net.network())));

@@ -11,7 +11,7 @@ use super::name::LinkName;
 pub struct Interface {
     /// The index.
     pub index: u32,
-    /// The name.
+    /// The name. If that is not UTF-8, this is `?` and the index.
     pub name: LinkName,
     /// The ownership tag; see [`Ownership::owns_link`](super::Ownership::owns_link).
     pub group: LinkGroup,

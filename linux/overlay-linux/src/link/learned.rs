@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage as Message;
-use netlink_packet_route::neighbour::{NeighbourMessage, NeighbourState};
+use netlink_packet_route::neighbour::NeighbourMessage;
 use nix::errno::Errno;
+use nix::libc::{NUD_NOARP, NUD_PERMANENT};
 use overlay_core::MacAddr;
 
 use super::error::LinkError;
@@ -22,11 +23,12 @@ impl Netlink {
     pub fn neighbour_mac(&self, dev: &LinkName, ip: IpAddr) -> Result<Option<MacAddr>, LinkError> {
         let link = self.existing_link(dev)?;
 
-        let found = self.list_neighbours(NeighbourMessage::default(), |message| {
-            let entry = decode::resolved_neighbour(message)?;
-            ((entry.index, entry.ip) == (link.index, ip)).then_some(entry.mac)
-        })?;
-        Ok(found.first().copied())
+        let found =
+            self.list_neighbours(NeighbourMessage::default(), |body| {
+                Ok(decode::neighbour(body)?
+                    .filter(|entry| entry.index == link.index && entry.ip == ip))
+            })?;
+        Ok(found.first().map(|entry| entry.mac))
     }
 
     /// Deletes the learned neighbours of a link for which `keep` returns false, so that the kernel
@@ -43,14 +45,11 @@ impl Netlink {
     ) -> Result<usize, LinkError> {
         let link = self.existing_link(dev)?;
 
-        let stale = self.list_neighbours(NeighbourMessage::default(), |message| {
-            let is_learned = !matches!(
-                message.header.state,
-                NeighbourState::Permanent | NeighbourState::NoArp
-            );
-            decode::resolved_neighbour(message).filter(|entry| {
+        let stale = self.list_neighbours(NeighbourMessage::default(), |body| {
+            Ok(decode::neighbour(body)?.filter(|entry| {
+                let is_learned = !matches!(entry.state, NUD_PERMANENT | NUD_NOARP);
                 is_learned && entry.index == link.index && !keep(entry.ip, entry.mac)
-            })
+            }))
         })?;
 
         let mut count = 0;
@@ -58,7 +57,7 @@ impl Netlink {
             // `ENOENT` only means that the entry has expired since the dump.
             let deletion = Message::DelNeighbour(encode::neighbour(link.index, entry.ip, None));
             match self.request(&deletion, 0) {
-                Ok(_) => count += 1,
+                Ok(()) => count += 1,
                 Err(RequestError::Rejected {
                     errno: Errno::ENOENT,
                     ..

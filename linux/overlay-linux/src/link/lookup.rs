@@ -6,8 +6,9 @@ use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType};
+use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage};
 use nix::errno::Errno;
+use nix::libc::RTN_LOCAL;
 
 use super::decode::{self, RawRoute};
 use super::encode::address_family;
@@ -15,7 +16,7 @@ use super::error::LinkError;
 use super::handle::Netlink;
 use super::name::LinkName;
 use super::route::IpVersion;
-use crate::netlink::RequestError;
+use crate::netlink::{Malformed, RequestError};
 
 /// The properties of a packet that can affect its route.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -109,7 +110,7 @@ impl Netlink {
     /// [`LinkError`] if the kernel rejects the request.
     pub fn route_to(&self, ip: IpAddr) -> Result<Option<ResolvedRoute>, LinkError> {
         match self.look_up(&RouteQuery::to(ip), RouteFlags::empty())? {
-            Ok(message) => self.resolve_route(&message),
+            Ok(raw) => self.resolve_route(&raw),
             Err(_) => Ok(None),
         }
     }
@@ -121,9 +122,9 @@ impl Netlink {
     /// [`LinkError`] if the incoming interface does not exist, or the kernel rejects the request.
     pub fn route_of(&self, query: &RouteQuery) -> Result<RouteDecision, LinkError> {
         Ok(match self.look_up(query, RouteFlags::empty())? {
-            Ok(message) if message.header.kind == RouteType::Local => RouteDecision::Local,
-            Ok(message) => self
-                .resolve_route(&message)?
+            Ok(raw) if raw.kind == RTN_LOCAL => RouteDecision::Local,
+            Ok(raw) => self
+                .resolve_route(&raw)?
                 .map_or(RouteDecision::NoRoute, RouteDecision::Forward),
             Err(Errno::EXDEV) => RouteDecision::ReversePathFilter,
             Err(Errno::EINVAL) if self.fails_reverse_path(query)? => {
@@ -143,17 +144,28 @@ impl Netlink {
         &self,
         query: &RouteQuery,
     ) -> Result<Option<(u32, Option<IpAddr>)>, LinkError> {
-        // The FIB entry of a multipath route has a list of next hops instead of an interface.
-        let entry = self.look_up(query, RouteFlags::FibMatch)?.ok();
-        let raw = entry.as_ref().and_then(decode::route);
-        Ok(raw.and_then(|raw| Some((raw.index?, raw.route.via))))
+        let Some(mut raw) = self.matching_route(query)? else {
+            return Ok(None);
+        };
+        if raw.next_hops.is_empty() {
+            self.next_hop_objects()?.resolve(&mut raw);
+        }
+
+        Ok(match raw.next_hops.as_slice() {
+            [only] => Some((only.link, only.via)),
+            _ => None,
+        })
     }
 
     /// The route that is in use for destinations without a specific one.
     pub(super) fn default_route(&self, version: IpVersion) -> Result<Option<RawRoute>, LinkError> {
-        let query = RouteQuery::to_anywhere(version);
-        let entry = self.look_up(&query, RouteFlags::FibMatch)?.ok();
-        Ok(entry.as_ref().and_then(decode::route))
+        self.matching_route(&RouteQuery::to_anywhere(version))
+    }
+
+    /// The entry of the routing table that a packet matches, with all its next hops.
+    fn matching_route(&self, query: &RouteQuery) -> Result<Option<RawRoute>, LinkError> {
+        let entry = self.look_up(query, RouteFlags::FibMatch)?.ok();
+        Ok(entry.filter(RawRoute::is_unicast))
     }
 
     /// The source ports by which policy rules select packets, for both IP versions. A rule with a port mask
@@ -204,7 +216,7 @@ impl Netlink {
         &self,
         query: &RouteQuery,
         flags: RouteFlags,
-    ) -> Result<Result<RouteMessage, Errno>, LinkError> {
+    ) -> Result<Result<RawRoute, Errno>, LinkError> {
         let ip = query.destination;
         let mut request = RouteMessage::default();
         request.header.address_family = address_family(IpVersion::of(ip));
@@ -232,11 +244,9 @@ impl Netlink {
             attributes.push(RouteAttribute::Iif(self.existing_link(incoming)?.index));
         }
 
-        match self.request(&RouteNetlinkMessage::GetRoute(request), 0) {
-            Ok(mut replies) => match replies.pop() {
-                Some(RouteNetlinkMessage::NewRoute(message)) => Ok(Ok(message)),
-                _ => Ok(Err(Errno::ENETUNREACH)),
-            },
+        let decode = |body: &[u8]| decode::route(body)?.ok_or(Malformed);
+        match self.query(&RouteNetlinkMessage::GetRoute(request), decode) {
+            Ok(raw) => Ok(Ok(raw)),
             Err(RequestError::Rejected { errno, .. }) if DISCARDS.contains(&errno) => {
                 Ok(Err(errno))
             }
@@ -244,12 +254,8 @@ impl Netlink {
         }
     }
 
-    fn resolve_route(&self, message: &RouteMessage) -> Result<Option<ResolvedRoute>, LinkError> {
-        let Some(raw) = decode::route(message) else {
-            return Ok(None);
-        };
-
-        let Some(index) = raw.index else {
+    fn resolve_route(&self, raw: &RawRoute) -> Result<Option<ResolvedRoute>, LinkError> {
+        let Some(index) = raw.index.filter(|_| raw.is_unicast()) else {
             return Ok(None);
         };
 

@@ -1,6 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use netlink_packet_route::route::RouteProtocol;
 use overlay_core::MacAddr;
 
 use super::decode::{RawFdb, RawLink, RawRoute};
@@ -93,7 +92,7 @@ impl Netlink {
 
         let tables = desired.routes.iter().map(|route| route.table);
         let own_tables = tables.filter(|table| ownership.owns_table(*table));
-        let routes = self.raw_routes(&own_tables.collect())?;
+        let routes = self.routes_of_owner(own_tables.collect())?;
         let unrouted = Self::delete_unrouted(&table, &routes, &others, &links, desired);
         let routes = Self::observe_routes(&table, routes.unicast, ownership, desired);
 
@@ -265,7 +264,7 @@ impl Netlink {
         // In our own tables every route is ours. Elsewhere, the protocol number alone is not proof,
         // because all owners share it.
         table.owned_routes(routes, |raw, link| {
-            let has_our_protocol = raw.protocol == RouteProtocol::from(Ownership::PROTOCOL);
+            let has_our_protocol = raw.protocol == Ownership::PROTOCOL;
             let is_desired = desired_dests.contains(&(raw.route.table, raw.route.dest));
             let is_over_owned_link =
                 link.is_some_and(|link: &RawLink| link.group == ownership.group());

@@ -11,12 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::LinkFlags;
 use nix::libc;
 
 use super::decode::{self, RawLink, index_in_header};
-use super::handle::parse;
 use super::ownership::Ownership;
 use crate::netlink::{Message, find};
 
@@ -26,15 +23,9 @@ pub(crate) struct OwnChanges {
     is_own_group: fn(u32) -> bool,
     /// The socket through which the owner changes routes. Without it, we go by their protocol number.
     pub(crate) port: Option<u32>,
-    links: BTreeMap<u32, LinkState>,
+    links: BTreeMap<u32, RawLink>,
     /// The links that the owner is deleting.
     leaving: BTreeSet<u32>,
-}
-
-#[derive(Debug)]
-struct LinkState {
-    link: RawLink,
-    has_carrier: bool,
 }
 
 impl OwnChanges {
@@ -81,15 +72,12 @@ impl OwnChanges {
 
         let port = find(message.body.get(LINK_HEADER_LEN..)?, IFLA_PROTINFO)?;
         let is_isolated = find(port, IFLA_BRPORT_ISOLATED) == Some(&[1]);
-        let was_isolated = self.links.get(&index)?.link.isolated;
+        let was_isolated = self.links.get(&index)?.isolated;
         Some(message.kind == libc::RTM_NEWLINK && (is_isolated || !was_isolated))
     }
 
     fn explains_state(&mut self, message: Message<'_>) -> Option<bool> {
-        let RouteNetlinkMessage::NewLink(message) = parse(message)? else {
-            return None;
-        };
-        let link = decode::link(&message)?;
+        let link = decode::link(message.body).ok()?;
         let earlier = self.links.remove(&link.index);
 
         let group = link.group.before_deletion();
@@ -104,16 +92,11 @@ impl OwnChanges {
             return Some(true);
         }
 
-        let state = LinkState {
-            link,
-            has_carrier: message.header.flags.contains(LinkFlags::LowerUp),
-        };
         let is_explained = match earlier {
-            Some(earlier) => earlier.may_become(&state),
-            // The kernel announces a new link with all flags marked as changed.
-            None => message.header.change_mask.bits() == u32::MAX,
+            Some(earlier) => may_become(&earlier, &link),
+            None => link.is_new(),
         };
-        self.links.insert(state.link.index, state);
+        self.links.insert(link.index, link);
         Some(is_explained)
     }
 
@@ -148,21 +131,18 @@ impl OwnChanges {
     }
 }
 
-impl LinkState {
-    fn may_become(&self, next: &Self) -> bool {
-        let (old, new) = (&self.link, &next.link);
-        let has_same_settings = old.name == new.name
-            && old.group == new.group
-            && old.kind == new.kind
-            && old.mac == new.mac
-            && old.mtu == new.mtu
-            && old.gso_max_size == new.gso_max_size;
+fn may_become(old: &RawLink, new: &RawLink) -> bool {
+    let has_same_settings = old.name == new.name
+        && old.group == new.group
+        && old.kind == new.kind
+        && old.mac == new.mac
+        && old.mtu == new.mtu
+        && old.gso_max_size == new.gso_max_size;
 
-        // A link joins its bridge and is isolated before it comes up.
-        let is_same_port = old.master == new.master && old.isolated == new.isolated;
-        let stays_up = new.up && (next.has_carrier || !self.has_carrier);
-        has_same_settings && (!old.up || (is_same_port && stays_up))
-    }
+    // A link joins its bridge and is isolated before it comes up.
+    let is_same_port = old.master == new.master && old.isolated == new.isolated;
+    let stays_up = new.up && (new.has_carrier || !old.has_carrier);
+    has_same_settings && (!old.up || (is_same_port && stays_up))
 }
 
 /// The length of `struct ifinfomsg`.

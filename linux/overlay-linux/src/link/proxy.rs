@@ -5,14 +5,12 @@ use std::net::IpAddr;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage as Message;
-use netlink_packet_route::neighbour::{
-    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage,
-};
+use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourMessage};
 
-use super::encode;
 use super::error::LinkError;
 use super::handle::Netlink;
 use super::name::LinkName;
+use super::{decode, encode};
 
 impl Netlink {
     /// Makes these addresses the only proxy entries of a link (`ip neigh add proxy`). Returns the
@@ -55,20 +53,8 @@ impl Netlink {
         let mut request = NeighbourMessage::default();
         request.header.flags = NeighbourFlags::Proxy;
 
-        let addresses = self.list_neighbours(request, |entry| {
-            let addr = entry.attributes.iter().find_map(destination)?;
-            (entry.header.ifindex == index).then_some(addr)
-        })?;
-        Ok(addresses.into_iter().collect())
+        let mut entries = self.list_neighbours(request, decode::proxied_address)?;
+        entries.retain(|(link, _)| *link == index);
+        Ok(entries.into_iter().map(|(_, addr)| addr).collect())
     }
-}
-
-const fn destination(attribute: &NeighbourAttribute) -> Option<IpAddr> {
-    if let NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)) = attribute {
-        return Some(IpAddr::V4(*ip));
-    }
-    if let NeighbourAttribute::Destination(NeighbourAddress::Inet6(ip)) = attribute {
-        return Some(IpAddr::V6(*ip));
-    }
-    None
 }

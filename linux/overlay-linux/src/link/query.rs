@@ -1,21 +1,32 @@
 use std::collections::BTreeSet;
 
-use super::decode::RawLink;
+use super::decode::{self, RawLink, RawRoute};
 use super::error::LinkError;
 use super::handle::Netlink;
-use super::handle::lists::LinkTable;
+use super::handle::lists::{LinkTable, RouteFilter, route_dump};
 use super::interface::Interface;
 use super::name::LinkName;
 use super::ownership::Ownership;
-use super::route::{Route, Rule};
+use super::route::{IpVersion, NextHop, Route, Rule};
 
 /// The result of [`Netlink::routes_including`].
 #[derive(Clone, Debug)]
 pub struct RouteList {
-    /// Ordered by destination and metric.
+    /// Ordered by destination and metric. A multipath route appears once for each of its interfaces.
     pub routes: Vec<Route>,
     /// Whether these are all of the namespace's routes.
     pub is_complete: bool,
+}
+
+/// A route as [`Netlink::for_each_route`] shows it.
+#[derive(Clone, Copy, Debug)]
+pub struct RouteEntry<'a> {
+    /// The route without its device. Its `via` and `onlink` do not count.
+    pub route: &'a Route,
+    /// Of several routes to a destination, the one with the lowest metric is used.
+    pub metric: u32,
+    /// Its next hops, also if it has them from a next-hop object.
+    pub next_hops: &'a [NextHop],
 }
 
 impl Netlink {
@@ -51,6 +62,26 @@ impl Netlink {
                 .extend(self.link_by_index(index)?.map(|link| (index, link)));
         }
         Ok(Some(interface(&table, &raw)))
+    }
+
+    /// Shows each unicast and local route of all tables to `each`, which must not use this handle. Use this in
+    /// a host's namespace, where a list of them could take hundreds of megabytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a netlink dump does.
+    pub fn for_each_route(&self, mut each: impl FnMut(RouteEntry<'_>)) -> Result<(), LinkError> {
+        let objects = self.next_hop_objects()?;
+        for ip_version in [IpVersion::V4, IpVersion::V6] {
+            self.list_all(&route_dump(ip_version, RouteFilter::All), |body| {
+                if let Some(mut raw) = decode::route(body)?.filter(RawRoute::is_unicast) {
+                    objects.resolve(&mut raw);
+                    each(raw.entry());
+                }
+                Ok(None::<()>)
+            })?;
+        }
+        Ok(())
     }
 
     /// The unicast routes of the main table, ordered by destination and metric.
@@ -114,13 +145,39 @@ impl Netlink {
             }
         }
 
+        if routes.iter().any(|raw| raw.next_hops.is_empty()) {
+            let objects = self.next_hop_objects()?;
+            for raw in &mut routes {
+                objects.resolve(raw);
+            }
+        }
+
         routes.sort_by_key(|raw| (raw.route.dest, raw.metric));
-        let routes = routes.into_iter().map(|raw| table.route(raw)).collect();
         Ok(RouteList {
-            routes,
+            routes: routes
+                .into_iter()
+                .flat_map(|raw| by_interface(&table, raw))
+                .collect(),
             is_complete,
         })
     }
+}
+
+/// A route for each of the interfaces that this one leads through.
+fn by_interface(table: &LinkTable, mut raw: RawRoute) -> Vec<Route> {
+    if raw.next_hops.is_empty() {
+        return vec![raw.route];
+    }
+
+    let mut links = BTreeSet::new();
+    raw.next_hops.retain(|next_hop| links.insert(next_hop.link));
+    let routes = raw.next_hops.iter().map(|next_hop| Route {
+        via: next_hop.via,
+        onlink: next_hop.onlink,
+        dev: table.name(next_hop.link).cloned(),
+        ..raw.route.clone()
+    });
+    routes.collect()
 }
 
 fn interface(table: &LinkTable, raw: &RawLink) -> Interface {

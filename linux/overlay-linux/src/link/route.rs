@@ -15,7 +15,7 @@ pub struct Route {
     pub table: u32,
     /// The destination; a prefix of length 0 is the default route.
     pub dest: IpNet,
-    /// The next hop, or `None` if the destination is on-link.
+    /// The next hop, or `None` if the destination is on-link. That of an IPv4 route may be an IPv6 address.
     pub via: Option<IpAddr>,
     /// The outgoing interface, or `None` to let the kernel derive it from `via`.
     pub dev: Option<LinkName>,
@@ -28,6 +28,19 @@ pub struct Route {
     pub mtu: Option<u32>,
     /// Limits an IPv4 route to packets with this TOS byte; 0 means all packets.
     pub tos: u8,
+}
+
+/// One of the ways that a route can send a packet.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct NextHop {
+    /// The index of the outgoing interface.
+    pub link: u32,
+    /// See [`Route::via`].
+    pub via: Option<IpAddr>,
+    /// See [`Route::onlink`](Route#structfield.onlink).
+    pub onlink: bool,
+    /// Whether the packet gets a further header, such as MPLS, which a [`Route`] cannot express.
+    pub is_encapsulated: bool,
 }
 
 /// A policy routing rule, which selects the routing table for matching packets. A selector that is
@@ -48,6 +61,8 @@ pub struct Rule {
     pub to: Option<IpNet>,
     /// The routing table.
     pub table: u32,
+    /// Goes on to the next rule if the table has only a default route for the packet (`suppress_prefixlength 0`).
+    pub skips_default_route: bool,
 }
 
 /// A packet mark: `packet & mask == value`.
@@ -139,6 +154,7 @@ impl Rule {
             from: None,
             to: None,
             table,
+            skips_default_route: false,
         }
     }
 
@@ -147,6 +163,15 @@ impl Rule {
     pub fn with_iif(self, iif: LinkName) -> Self {
         Self {
             iif: Some(iif),
+            ..self
+        }
+    }
+
+    /// Ignores the default route of the table.
+    #[must_use]
+    pub fn without_default_route(self) -> Self {
+        Self {
+            skips_default_route: true,
             ..self
         }
     }
@@ -193,6 +218,10 @@ impl fmt::Display for Rule {
         if let Some(to) = self.to {
             write!(f, " to {to}")?;
         }
-        write!(f, " table {}", self.table)
+        write!(f, " table {}", self.table)?;
+        if self.skips_default_route {
+            write!(f, " without its default route")?;
+        }
+        Ok(())
     }
 }

@@ -72,7 +72,7 @@ impl<'a> Steps<'a> {
         };
 
         match self.netlink.request(&message, flags(&op.change)) {
-            Ok(_) => Ok(()),
+            Ok(()) => Ok(()),
             Err(RequestError::Rejected { errno, .. }) if is_applied_already(&op.change, errno) => {
                 Ok(())
             }
@@ -89,7 +89,7 @@ impl<'a> Steps<'a> {
         let other = self.netlink.other(&link.in_other_namespace()?.netns).ok()?;
 
         let created = other.request(&Message::NewLink(message), NLM_F_CREATE | NLM_F_EXCL);
-        created.ok().map(drop)
+        created.ok()
     }
 
     /// Works around a failed step where possible, and otherwise returns an explanatory error.

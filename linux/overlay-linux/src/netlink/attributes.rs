@@ -64,17 +64,27 @@ impl Attributes {
     }
 }
 
-/// Splits bytes into attributes; stops at the first that is malformed.
+/// Splits bytes into attributes; stops at the first that is malformed, which [`Fields`](super::Fields) rules out.
 pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
-    std::iter::from_fn(move || {
-        let [l0, l1, k0, k1] = *bytes.first_chunk::<HEADER_LEN>()?;
-        let len = usize::from(u16::from_ne_bytes([l0, l1]));
-        let value = bytes.get(HEADER_LEN..len)?;
+    std::iter::from_fn(move || take_attribute(&mut bytes))
+}
 
-        // The length does not include the padding, which the last attribute may lack.
-        (_, bytes) = bytes.split_at(len.next_multiple_of(4).min(bytes.len()));
-        Some((u16::from_ne_bytes([k0, k1]) & KIND_MASK, value))
-    })
+/// Whether the bytes consist of whole attributes.
+pub(super) fn is_well_formed(mut bytes: &[u8]) -> bool {
+    while take_attribute(&mut bytes).is_some() {}
+    bytes.is_empty()
+}
+
+fn take_attribute<'a>(bytes: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {
+    let [l0, l1, k0, k1, ..] = **bytes else {
+        return None;
+    };
+    let len = usize::from(u16::from_ne_bytes([l0, l1]));
+    let value = bytes.get(HEADER_LEN..len)?;
+
+    // The length does not include the padding, which the last attribute may lack.
+    (_, *bytes) = bytes.split_at(len.next_multiple_of(4).min(bytes.len()));
+    Some((u16::from_ne_bytes([k0, k1]) & KIND_MASK, value))
 }
 
 /// The value of the first attribute of that kind.
@@ -97,16 +107,22 @@ pub(crate) fn find_u64(bytes: &[u8], kind: u16) -> Option<u64> {
 }
 
 pub(crate) fn find_str(bytes: &[u8], kind: u16) -> Option<String> {
-    text(find(bytes, kind)?)
+    find(bytes, kind).map(text)
 }
 
-/// A string up to its first NUL.
-pub(crate) fn text(value: &[u8]) -> Option<String> {
-    let end = value
-        .iter()
-        .position(|byte| *byte == 0)
-        .unwrap_or(value.len());
-    String::from_utf8(value.get(..end)?.to_vec()).ok()
+/// A string up to its first NUL. The kernel takes any bytes in a name, and an object must not go missing over
+/// them, so one that is not UTF-8 becomes U+FFFD followed by its number.
+pub(crate) fn text(value: &[u8]) -> String {
+    let value = value.split(|byte| *byte == 0).next().unwrap_or(value);
+
+    let mut text = String::with_capacity(value.len());
+    for chunk in value.utf8_chunks() {
+        text.push_str(chunk.valid());
+        for byte in chunk.invalid() {
+            text += &format!("{}{byte:02x}", char::REPLACEMENT_CHARACTER);
+        }
+    }
+    text
 }
 
 const HEADER_LEN: usize = 4;

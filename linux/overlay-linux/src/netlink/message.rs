@@ -4,6 +4,7 @@ use netlink_packet_core::NLM_F_REQUEST;
 use nix::errno::Errno;
 
 use super::attributes::find_str;
+use super::fields::{Fields, Malformed};
 
 /// The [kind](Message::kind) of an [`ErrorReply`].
 pub(crate) const NLMSG_ERROR: u16 = 2;
@@ -25,31 +26,45 @@ pub(crate) struct Message<'a> {
 
 impl<'a> Message<'a> {
     /// The protocol family and the attributes of a netfilter message.
-    pub(crate) fn netfilter(&self) -> Option<(u8, &'a [u8])> {
-        let (header, attributes) = self.body.split_first_chunk::<4>()?;
-        let [family, ..] = *header;
-        Some((family, attributes))
+    pub(crate) fn netfilter(&self) -> Result<(u8, &'a [u8]), Malformed> {
+        let ([family, _, _, _], fields) = Fields::after_header(self.body)?;
+        Ok((family, fields.bytes()))
     }
 }
 
-/// Splits a datagram into messages; stops at the first that is malformed.
-pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
+/// Splits a datagram into messages. If it was cut off, the last item is an error.
+pub(crate) fn messages(
+    mut datagram: &[u8],
+) -> impl Iterator<Item = Result<Message<'_>, Malformed>> {
     std::iter::from_fn(move || {
-        let header = datagram.first_chunk::<HEADER_LEN>()?;
-        let [l0, l1, l2, l3, k0, k1, f0, f1, s0, s1, s2, s3, port @ ..] = *header;
-        let len = usize::try_from(u32::from_ne_bytes([l0, l1, l2, l3])).ok()?;
-        let body = datagram.get(HEADER_LEN..len)?;
+        if datagram.is_empty() {
+            return None;
+        }
 
-        // The length does not include the padding, which the last message may lack.
-        (_, datagram) = datagram.split_at(len.next_multiple_of(4).min(datagram.len()));
-        Some(Message {
-            kind: u16::from_ne_bytes([k0, k1]),
-            flags: u16::from_ne_bytes([f0, f1]),
-            sequence: u32::from_ne_bytes([s0, s1, s2, s3]),
-            port: u32::from_ne_bytes(port),
-            body,
-        })
+        let Some((message, rest)) = split_message(datagram) else {
+            datagram = &[];
+            return Some(Err(Malformed));
+        };
+        datagram = rest;
+        Some(Ok(message))
     })
+}
+
+fn split_message(datagram: &[u8]) -> Option<(Message<'_>, &[u8])> {
+    let header = datagram.first_chunk::<HEADER_LEN>()?;
+    let [l0, l1, l2, l3, k0, k1, f0, f1, s0, s1, s2, s3, port @ ..] = *header;
+    let len = usize::try_from(u32::from_ne_bytes([l0, l1, l2, l3])).ok()?;
+    let message = Message {
+        kind: u16::from_ne_bytes([k0, k1]),
+        flags: u16::from_ne_bytes([f0, f1]),
+        sequence: u32::from_ne_bytes([s0, s1, s2, s3]),
+        port: u32::from_ne_bytes(port),
+        body: datagram.get(HEADER_LEN..len)?,
+    };
+
+    // The length does not include the padding, which the last message may lack.
+    let (_, rest) = datagram.split_at(len.next_multiple_of(4).min(datagram.len()));
+    Some((message, rest))
 }
 
 /// Appends a request whose body is given in parts. Returns `None` if it exceeds 4 GiB.

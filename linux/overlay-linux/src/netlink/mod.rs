@@ -4,6 +4,7 @@
 //! [`conntrack`](crate::conntrack).
 
 mod attributes;
+mod fields;
 mod message;
 mod socket;
 pub(crate) mod subscription;
@@ -11,6 +12,7 @@ pub(crate) mod subscription;
 pub(crate) use attributes::{
     Attributes, attributes, find, find_str, find_u16, find_u32, find_u64, text,
 };
+pub(crate) use fields::{Fields, Malformed, exactly, ip_addr};
 pub(crate) use message::{
     ErrorReply, Message, NLMSG_ERROR, messages, netfilter_header, put_request,
 };

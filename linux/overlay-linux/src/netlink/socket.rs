@@ -12,6 +12,7 @@ use nix::sys::time::{TimeVal, TimeValLike};
 use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, recv};
 
+use super::fields::Malformed;
 use super::message::{ErrorReply, Message, NLMSG_DONE, NLMSG_ERROR, messages, put_request};
 use crate::socket_option::set_int_option;
 
@@ -38,6 +39,7 @@ pub(crate) enum RequestError {
     /// The dump exceeds [the limit](Socket::limit_lists). The rest is left unread, so the kernel rejects
     /// further dumps on this socket.
     TooMany,
+    /// A message of the reply could not be read, so the others may not be all there is.
     Malformed,
 }
 
@@ -94,52 +96,39 @@ impl Socket {
         kind: u16,
         flags: u16,
         body: &[&[u8]],
-        mut each: impl FnMut(Message<'_>),
+        mut each: impl FnMut(Message<'_>) -> Result<(), Malformed>,
     ) -> Result<(), RequestError> {
         // Without `NLM_F_ACK`, a successful change has no reply, and nothing would mark the end of the exchange.
-        self.exchange(kind, flags | NLM_F_ACK, body, &mut each)?;
-        Ok(())
+        self.exchange(kind, flags | NLM_F_ACK, body, &mut each)
     }
 
-    /// Runs a dump and passes every message to `each`.
+    /// Runs a dump and passes every message to `each`, also after one that it could not read.
     pub(crate) fn list(
         &mut self,
         kind: u16,
         body: &[&[u8]],
-        mut each: impl FnMut(Message<'_>),
+        mut each: impl FnMut(Message<'_>) -> Result<(), Malformed>,
     ) -> Result<(), RequestError> {
-        self.exchange(kind, NLM_F_DUMP, body, &mut each)?;
-        Ok(())
+        self.exchange(kind, NLM_F_DUMP, body, &mut each)
     }
 
-    /// Like [`list`](Self::list), for subsystems that report an error at the end of the list.
-    pub(crate) fn list_checked(
-        &mut self,
-        kind: u16,
-        body: &[&[u8]],
-        mut each: impl FnMut(Message<'_>),
-    ) -> io::Result<()> {
-        match self.exchange(kind, NLM_F_DUMP, body, &mut each)? {
-            Some(errno) => Err(errno.into()),
-            None => Ok(()),
-        }
-    }
-
-    /// Sends a request and reads the whole reply. Returns the error code in a dump's `NLMSG_DONE`,
-    /// if any.
+    /// Sends a request and reads the whole reply. It succeeds only if `each` has understood every message
+    /// and the kernel has sent them all, so that an object which the caller has not seen does not exist.
     fn exchange(
         &mut self,
         kind: u16,
         flags: u16,
         body: &[&[u8]],
-        each: &mut dyn FnMut(Message<'_>),
-    ) -> Result<Option<Errno>, RequestError> {
+        each: &mut dyn FnMut(Message<'_>) -> Result<(), Malformed>,
+    ) -> Result<(), RequestError> {
         let sequence = self.next_sequence();
         let mut bytes = Vec::new();
         put_request(&mut bytes, kind, flags, sequence, body).ok_or(io::ErrorKind::InvalidInput)?;
         self.send(&bytes)?;
 
-        let mut interrupted = false;
+        // Keep reading a spoilt dump to its end, because the kernel rejects a new one until then.
+        let mut is_interrupted = false;
+        let mut is_malformed = false;
         let mut datagram = Vec::new();
         loop {
             self.receive(&mut datagram, 0)?;
@@ -153,26 +142,32 @@ impl Socket {
                     .ok_or(RequestError::TooMany)?;
             }
 
-            // Other sequence numbers are leftovers from requests whose replies were not read
-            // completely.
-            for message in messages(&datagram).filter(|message| message.sequence == sequence) {
-                // Keep reading an interrupted dump to its end, because the kernel rejects a new one until then.
-                interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
-                match message.kind {
-                    NLMSG_DONE if interrupted => return Err(RequestError::Interrupted),
-                    NLMSG_DONE => {
-                        return Ok(ErrorReply::parse(message).and_then(|reply| reply.errno));
-                    }
-                    NLMSG_ERROR => {
-                        let ErrorReply { errno, reason } =
-                            ErrorReply::parse(message).ok_or(RequestError::Malformed)?;
-                        return match errno {
-                            None => Ok(None),
-                            Some(errno) => Err(RequestError::Rejected { errno, reason }),
-                        };
-                    }
-                    _ => each(message),
+            for message in messages(&datagram) {
+                let Ok(message) = message else {
+                    is_malformed = true;
+                    break;
+                };
+
+                // Other sequence numbers are leftovers from requests whose replies were not read
+                // completely.
+                if message.sequence != sequence {
+                    continue;
                 }
+
+                is_interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
+                if !matches!(message.kind, NLMSG_DONE | NLMSG_ERROR) {
+                    is_malformed |= each(message).is_err();
+                    continue;
+                }
+
+                // The end of a dump has an error code too, which is set if the kernel gave up halfway.
+                let ErrorReply { errno, reason } = ErrorReply::parse(message).ok_or(Malformed)?;
+                return match errno {
+                    Some(errno) => Err(RequestError::Rejected { errno, reason }),
+                    None if is_malformed => Err(RequestError::Malformed),
+                    None if is_interrupted => Err(RequestError::Interrupted),
+                    None => Ok(()),
+                };
             }
         }
     }
@@ -242,6 +237,12 @@ impl From<io::Error> for RequestError {
     }
 }
 
+impl From<Malformed> for RequestError {
+    fn from(_: Malformed) -> Self {
+        Self::Malformed
+    }
+}
+
 impl From<io::ErrorKind> for RequestError {
     fn from(kind: io::ErrorKind) -> Self {
         Self::Io(kind.into())
@@ -270,7 +271,37 @@ pub(crate) fn explanation(reason: &str) -> String {
 }
 
 const REPLY_TIMEOUT_SECONDS: i64 = 5;
-/// The kernel sends dumps in datagrams of up to 32 KiB.
-const MAX_DATAGRAM_LEN: usize = 64 * 1024;
+/// The kernel sends dumps in datagrams of up to 32 KiB, unless one message is longer. A link can have 64 KiB of
+/// alternative names.
+const MAX_DATAGRAM_LEN: usize = 96 * 1024;
 /// Reading this many bytes takes about as long as the system calls for a datagram.
 const MIN_DATAGRAM_COST: usize = 512;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_unreadable_message_fails_a_dump_and_leaves_the_socket_usable() {
+        let mut socket = Socket::open(libc::NETLINK_ROUTE).unwrap();
+        let mut list = |outcome| socket.list(libc::RTM_GETLINK, &[&[0; 16]], |_| outcome);
+
+        assert!(matches!(list(Err(Malformed)), Err(RequestError::Malformed)));
+        assert!(matches!(
+            list(Ok(())),
+            Ok(()) | Err(RequestError::Interrupted)
+        ));
+    }
+
+    #[test]
+    fn a_dump_that_ends_with_an_error_is_not_an_empty_list() {
+        let mut socket = Socket::open(libc::NETLINK_ROUTE).unwrap();
+        socket.set_strict(true).unwrap();
+
+        // The kernel notices only after it has started the dump that a request for links must not have an index.
+        let mut header = [0; 16];
+        header[4] = 1;
+        let listed = socket.list(libc::RTM_GETLINK, &[&header], |_| Ok(()));
+        assert!(matches!(listed, Err(RequestError::Rejected { .. })));
+    }
+}

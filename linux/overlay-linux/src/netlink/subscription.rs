@@ -84,7 +84,7 @@ pub(crate) fn subscribe(protocol: i32, groups: &[u32], buffer_len: usize) -> io:
     Ok(socket)
 }
 
-pub(crate) const ROUTE_GROUPS: [u32; 7] = [
+pub(crate) const ROUTE_GROUPS: [u32; 8] = [
     libc::RTNLGRP_LINK,
     libc::RTNLGRP_IPV4_IFADDR,
     libc::RTNLGRP_IPV4_ROUTE,
@@ -92,7 +92,11 @@ pub(crate) const ROUTE_GROUPS: [u32; 7] = [
     libc::RTNLGRP_IPV6_IFADDR,
     libc::RTNLGRP_IPV6_ROUTE,
     libc::RTNLGRP_IPV6_RULE,
+    RTNLGRP_NEXTHOP,
 ];
+/// With `nexthop_compat_mode=0`, nothing else shows that the routes of a next-hop object have changed.
+pub(crate) const RTNLGRP_NEXTHOP: u32 = 32;
+pub(crate) const NFNLGRP_NFTABLES: u32 = libc::NFNLGRP_NFTABLES.cast_unsigned();
 pub(crate) const SYSCTL_GROUPS: [u32; 2] = [libc::RTNLGRP_IPV4_NETCONF, libc::RTNLGRP_IPV6_NETCONF];
 /// Room for the notifications of many workloads between two reads. Only what is queued takes memory.
 pub(crate) const LARGE_BUFFER_LEN: usize = 2 << 20;

@@ -10,7 +10,7 @@ use super::instruction::value_data;
 use super::ruleset::TableKey;
 use super::uapi::*;
 use super::value::{Type, Value};
-use crate::netlink::{Attributes, RequestError, attributes, find, find_u64, netfilter_header};
+use crate::netlink::{Attributes, Fields, RequestError, find, find_u64, netfilter_header};
 
 /// What one element of a set has counted.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -47,9 +47,9 @@ impl Nft {
         let mut counter = None;
         self.socket
             .request(kind, 0, &[&header, &request], |message| {
-                counter = message
-                    .netfilter()
-                    .and_then(|payload| first_counter(payload.1));
+                let (_, attributes) = message.netfilter()?;
+                counter = first_counter(attributes);
+                Ok(())
             })
             .map_err(|error| NftError::new(operation, error))?;
 
@@ -60,7 +60,7 @@ impl Nft {
     /// [with counters](super::Set::with_counters). Empty for other sets.
     ///
     /// # Errors
-    /// [`NftError::Rejected`] if the set does not exist; [`NftError::Busy`] if it changes meanwhile.
+    /// [`NftError::Rejected`] if the set does not exist.
     pub fn bytes_by_address(
         &mut self,
         table: &TableKey,
@@ -81,7 +81,7 @@ impl Nft {
     /// of its key, whose components must be numbers or addresses.
     ///
     /// # Errors
-    /// [`NftError::Rejected`] if the set does not exist; [`NftError::Busy`] if rules change meanwhile.
+    /// [`NftError::Rejected`] if the set does not exist.
     pub fn packets_by_key(
         &mut self,
         table: &TableKey,
@@ -104,27 +104,17 @@ impl Nft {
         number: fn(Counter) -> u64,
         decode: impl Fn(&[u8]) -> Option<K>,
     ) -> Result<BTreeMap<K, u64>, NftError> {
-        let mut filter = Attributes::default();
-        filter
-            .put_str(NFTA_SET_ELEM_LIST_TABLE, &table.name)
-            .put_str(NFTA_SET_ELEM_LIST_SET, set);
-
         let read = |element: &[u8]| {
             let key = find(find(element, NFTA_SET_ELEM_KEY)?, NFTA_DATA_VALUE)?;
             decode(key).zip(counter_of(element).map(number))
         };
 
         let mut counters = BTreeMap::new();
-        self.list(
-            "read counters",
-            NFT_MSG_GETSETELEM,
-            table.family.number(),
-            &filter,
-            |_, message| {
-                let elements = find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-                counters.extend(attributes(elements).filter_map(|(_, element)| read(element)));
-            },
-        )?;
+        self.list_elements(table, set, |message| {
+            let elements = Fields::new(message)?.nested(NFTA_SET_ELEM_LIST_ELEMENTS)?;
+            counters.extend(elements.iter().filter_map(|(_, element)| read(element)));
+            Ok(())
+        })?;
         Ok(counters)
     }
 }

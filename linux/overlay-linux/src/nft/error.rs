@@ -30,8 +30,8 @@ pub enum NftError {
         errno: Errno,
         reason: String,
     },
-    /// The operation lost a race with another process that was changing the ruleset.
-    #[error("{operation}: other programs keep changing the rules")]
+    /// Another process may have changed the tables that the operation is about.
+    #[error("{operation}: another program has changed the rules")]
     Busy { operation: String },
     /// The namespace has more than a [limited](super::Nft::with_read_limit) handle reads. That handle is
     /// now unusable.
@@ -46,6 +46,18 @@ pub enum NftError {
 }
 
 impl NftError {
+    /// Whether a concurrent change of the same table can cause this error.
+    pub(super) const fn may_be_conflict(&self) -> bool {
+        matches!(
+            self,
+            Self::Busy { .. }
+                | Self::Rejected {
+                    errno: Errno::ENOENT | Errno::EEXIST | Errno::EBUSY,
+                    ..
+                }
+        )
+    }
+
     pub(super) fn new(operation: impl ToString, error: impl Into<RequestError>) -> Self {
         let operation = operation.to_string();
         match error.into() {

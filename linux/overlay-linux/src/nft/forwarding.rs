@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::batch::{Action, Batch, Op};
+use super::batch::{Action, Op};
 use super::compile::compile;
 use super::error::NftError;
 use super::field::Field;
 use super::firewall_defaults::{Effect, Exemption, ForeignRule, ForeignTable};
 use super::handle::{MAX_ATTEMPTS, Nft, Report};
+use super::lists::{Kind, Object};
 use super::observed::{Observed, fingerprint};
 use super::plan::PlanError;
 use super::program::Program;
@@ -20,7 +21,7 @@ use super::rule::{Rule, Verdict};
 use super::ruleset::{Family, Hook, TableKey};
 use super::uapi::*;
 use super::user_data::{TAG_COMMENT, find_tag};
-use crate::netlink::{Attributes, attributes, find, find_str, find_u32, find_u64, text};
+use crate::netlink::{attributes, find, find_str, find_u32, text};
 
 impl Nft {
     /// Exempts packets from and to these devices from the default of every firewall that drops
@@ -39,45 +40,16 @@ impl Nft {
     /// skipped without an error: see [`Nft::firewalld_interfaces`].
     pub fn accept_forwarding(&mut self, devices: &[&str]) -> Result<Report, NftError> {
         let mut report = Report::default();
-        let mut is_unchanged = true;
+        let mut outcome = Ok(());
 
-        for _ in 0..MAX_ATTEMPTS {
-            let mut generation = Some(self.generation()?);
-            is_unchanged &= generation == self.known_generation;
-
-            // Use one transaction per table, so that an unchangeable table does not abort the rest.
-            let mut errors = Vec::new();
-            for ops in self.plan_forwarding(devices)?.into_values() {
-                let batch = Batch { ops, generation };
-                if let Err(error) = self.apply(&batch) {
-                    errors.push(error);
-                    continue;
-                }
-
-                report.add(&batch);
-                generation = self.known_generation;
-            }
-
-            // We have not read our own tables, so if someone else changed the ruleset before this
-            // call, they must stay marked as unverified.
-            self.known_generation = if is_unchanged { generation } else { None };
-
-            // `Busy` means that the ruleset changed while we were planning, so the rule handles may
-            // be outdated. Only that is worth another attempt.
-            let is_busy = errors
-                .iter()
-                .any(|error| matches!(error, NftError::Busy { .. }));
-            if !is_busy {
-                return match errors.into_iter().next() {
-                    Some(error) => Err(error),
-                    None => Ok(report),
-                };
+        // Use one transaction per table, so that an unchangeable table does not abort the rest.
+        for key in self.foreign_forward_tables()? {
+            match self.accept_in(&key, devices) {
+                Ok(ops) => report.add(&ops),
+                Err(error) => outcome = outcome.and(Err(error)),
             }
         }
-
-        Err(NftError::Busy {
-            operation: "accept forwarded packets".to_owned(),
-        })
+        outcome.map(|()| report)
     }
 
     /// The interfaces that firewalld has assigned to zones, without the wildcard at the end of a name.
@@ -93,106 +65,134 @@ impl Nft {
             return Ok(None);
         }
 
-        let mut filter = Attributes::default();
-        filter.put_str(NFTA_RULE_TABLE, FIREWALLD);
-        let mut interfaces = BTreeSet::new();
-        self.list(
-            "list rules",
-            NFT_MSG_GETRULE,
-            key.family.number(),
-            &filter,
-            |_, rule| {
-                interfaces.extend(input_interface(rule));
-            },
-        )?;
-        Ok(Some(interfaces))
+        let rules = self.objects(Kind::Rule, Some(&key))?;
+        let interfaces = rules
+            .iter()
+            .filter_map(|rule| input_interface(&rule.attributes));
+        Ok(Some(interfaces.collect()))
     }
 
-    /// The operations for each table that needs any.
-    fn plan_forwarding(
-        &mut self,
-        devices: &[&str],
-    ) -> Result<BTreeMap<TableKey, Vec<Op>>, NftError> {
-        let mut plans = BTreeMap::new();
-        for (key, table) in self.foreign_forward_tables()? {
-            let defaults = table.defaults(&key);
-
-            let mut ops = Vec::new();
-            for (chain, rules) in &table.chains {
-                let default = defaults.get(chain.as_str());
-                // A chain without a dropping default gets no rules, and loses any that we added
-                // earlier.
-                let programs = match default {
-                    Some(default) => accepting_rules(&key, chain, devices, default.exemption)?,
-                    None => Vec::new(),
-                };
-                let before = default.and_then(|default| default.start);
-                let actions = plan_chain(chain, rules, programs, before);
-                ops.extend(actions.into_iter().map(|action| Op::new(&key, action)));
-            }
-
-            if !ops.is_empty() {
-                plans.insert(key, ops);
-            }
-        }
-        Ok(plans)
-    }
-
-    /// The tables of other owners that have a base chain at the forward hook, with all their rules.
-    fn foreign_forward_tables(&mut self) -> Result<BTreeMap<TableKey, ForeignTable>, NftError> {
+    /// The tables of other owners that have a base chain at the forward hook.
+    fn foreign_forward_tables(&mut self) -> Result<BTreeSet<TableKey>, NftError> {
         let Observed {
             mut foreign,
             locked,
             ..
         } = self.table_names()?;
         foreign.retain(|key| !(locked.contains(key) && key.name.starts_with(FIREWALLD)));
-        let all = Attributes::default();
 
-        let mut tables: BTreeMap<TableKey, ForeignTable> = BTreeMap::new();
-        self.list("list chains", NFT_MSG_GETCHAIN, 0, &all, |family, chain| {
-            if let Some(key) = table_key(family, chain)
-                && foreign.contains(&key)
-                && is_forward_chain(key.family, chain)
-                && let Some(name) = find_str(chain, NFTA_CHAIN_NAME)
-            {
-                let drops = find_u32(chain, NFTA_CHAIN_POLICY) == Some(NF_DROP.cast_unsigned());
-                let table = tables.entry(key).or_default();
-                table.chains.insert(name.clone(), Vec::new());
-                table.drop_policies.insert(name, drops);
+        let mut chains = self.objects(Kind::Chain, None)?;
+        chains.retain(|chain| foreign.contains(&chain.table) && is_forward_chain(chain));
+        Ok(chains.into_iter().map(|chain| chain.table).collect())
+    }
+
+    /// Puts our rules into one table, and returns the operations that this took.
+    fn accept_in(&mut self, key: &TableKey, devices: &[&str]) -> Result<Vec<Op>, NftError> {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let handle = self.table_handle(key)?;
+            let ops = plan_table(key, &self.forward_table(key)?, devices)?;
+            if ops.is_empty() {
+                return Ok(ops);
             }
-        })?;
-        if tables.is_empty() {
-            return Ok(tables);
+
+            match self.commit_to_table(key, handle, &ops) {
+                Err(error) if error.may_be_conflict() && attempts < MAX_ATTEMPTS => {}
+                outcome => return outcome.map(|()| ops),
+            }
+        }
+    }
+
+    /// Commits operations, provided that the table is still the one with this handle.
+    ///
+    /// A table that is created again reuses the handles of its rules, so we could delete one of the administrator's.
+    /// The kernel can only make a transaction depend on the generation, which any table changes. So that this
+    /// rarely happens in between, we read nothing but the table's handle after it.
+    fn commit_to_table(
+        &mut self,
+        key: &TableKey,
+        handle: Option<u64>,
+        ops: &[Op],
+    ) -> Result<(), NftError> {
+        for _ in 0..MAX_COMMITS {
+            let generation = self.generation()?;
+            if self.table_handle(key)? != handle {
+                break;
+            }
+            match self.commit(ops, Some(generation)) {
+                Err(NftError::Busy { .. }) => {}
+                outcome => return outcome,
+            }
         }
 
-        self.list("list rules", NFT_MSG_GETRULE, 0, &all, |family, rule| {
-            if let Some(table) = table_key(family, rule).and_then(|key| tables.get_mut(&key))
-                && let Some(chain) = find_str(rule, NFTA_RULE_CHAIN)
-                && let Some(handle) = find_u64(rule, NFTA_RULE_HANDLE)
-            {
-                let effect = match comment(rule).as_deref() {
-                    Some(COMMENT) => Effect::Ours(fingerprint(rule, NFTA_RULE_USERDATA)),
-                    _ => Effect::of(rule),
-                };
-                let rules = table.chains.entry(chain).or_default();
-                rules.push(ForeignRule { handle, effect });
-            }
-        })?;
+        Err(NftError::Busy {
+            operation: format!("accept forwarded packets in table {key}"),
+        })
+    }
 
-        Ok(tables)
+    fn table_handle(&mut self, key: &TableKey) -> Result<Option<u64>, NftError> {
+        let tables = self.objects(Kind::Table, Some(key))?;
+        Ok(tables.last().map(|table| table.handle))
+    }
+
+    /// A table's base chains at the forward hook, and all its rules.
+    fn forward_table(&mut self, key: &TableKey) -> Result<ForeignTable, NftError> {
+        let mut table = ForeignTable::default();
+        for chain in self.objects(Kind::Chain, Some(key))? {
+            if is_forward_chain(&chain)
+                && let Some(name) = find_str(&chain.attributes, NFTA_CHAIN_NAME)
+            {
+                let policy = find_u32(&chain.attributes, NFTA_CHAIN_POLICY);
+                table.chains.insert(name.clone(), Vec::new());
+                table
+                    .drop_policies
+                    .insert(name, policy == Some(NF_DROP.cast_unsigned()));
+            }
+        }
+
+        for Object {
+            handle, attributes, ..
+        } in self.objects(Kind::Rule, Some(key))?
+        {
+            let effect = match comment(&attributes).as_deref() {
+                Some(COMMENT) => Effect::Ours(fingerprint(&attributes, NFTA_RULE_USERDATA)),
+                _ => Effect::of(&attributes),
+            };
+            let chain = find_str(&attributes, NFTA_RULE_CHAIN).unwrap_or_default();
+            let rules = table.chains.entry(chain).or_default();
+            rules.push(ForeignRule { handle, effect });
+        }
+        Ok(table)
     }
 }
 
-/// The table that a chain or rule belongs to. Both use the same attribute number for it.
-fn table_key(family: u8, attributes: &[u8]) -> Option<TableKey> {
-    Some(TableKey {
-        family: Family::from_number(family)?,
-        name: find_str(attributes, NFTA_CHAIN_TABLE)?,
-    })
+fn plan_table(
+    key: &TableKey,
+    table: &ForeignTable,
+    devices: &[&str],
+) -> Result<Vec<Op>, PlanError> {
+    let defaults = table.defaults(key);
+
+    let mut ops = Vec::new();
+    for (chain, rules) in &table.chains {
+        let default = defaults.get(chain.as_str());
+        // A chain without a dropping default gets no rules, and loses any that we added earlier.
+        let programs = match default {
+            Some(default) => accepting_rules(key, chain, devices, default.exemption)?,
+            None => Vec::new(),
+        };
+        let before = default.and_then(|default| default.start);
+        let actions = plan_chain(chain, rules, programs, before);
+        ops.extend(actions.into_iter().map(|action| Op::new(key, action)));
+    }
+    Ok(ops)
 }
 
-fn is_forward_chain(family: Family, chain: &[u8]) -> bool {
-    let hook = find(chain, NFTA_CHAIN_HOOK).and_then(|hook| find_u32(hook, NFTA_HOOK_HOOKNUM));
+fn is_forward_chain(chain: &Object) -> bool {
+    let family = chain.table.family;
+    let hook = find(&chain.attributes, NFTA_CHAIN_HOOK);
+    let hook = hook.and_then(|hook| find_u32(hook, NFTA_HOOK_HOOKNUM));
     matches!(family, Family::Ip | Family::Ip6 | Family::Inet)
         && hook == Some(Hook::Forward.number(family))
 }
@@ -218,7 +218,7 @@ fn input_interface(rule: &[u8]) -> Option<String> {
 fn comment(rule: &[u8]) -> Option<String> {
     let tag = find(rule, NFTA_RULE_USERDATA).and_then(|data| find_tag(data, TAG_COMMENT));
     if let Some(tag) = tag {
-        return text(tag);
+        return Some(text(tag));
     }
 
     for (_, expression) in attributes(find(rule, NFTA_RULE_EXPRESSIONS)?) {
@@ -226,7 +226,7 @@ fn comment(rule: &[u8]) -> Option<String> {
             && let Some(data) = find(expression, NFTA_EXPR_DATA)
             && find_str(data, NFTA_MATCH_NAME).as_deref() == Some("comment")
         {
-            return text(find(data, NFTA_MATCH_INFO)?);
+            return find_str(data, NFTA_MATCH_INFO);
         }
     }
     None
@@ -307,5 +307,7 @@ fn accepting_rules(
 
 /// The name of firewalld's main table, and the start of the names of its others.
 const FIREWALLD: &str = "firewalld";
+/// Each takes about 0.1 ms, and fails only if another transaction comes within that time.
+const MAX_COMMITS: usize = 100;
 /// Identifies our rules.
 const COMMENT: &str = "overlay networks";

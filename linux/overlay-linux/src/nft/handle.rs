@@ -1,6 +1,5 @@
 //! The handle: reads and changes the tables of one network namespace.
 
-use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
@@ -10,13 +9,15 @@ use nix::libc::{MSG_DONTWAIT, NETLINK_NETFILTER};
 
 use super::batch::{Action, Batch, Op};
 use super::error::NftError;
+use super::lists::Kind;
 use super::messages::Request;
 use super::observed::Observed;
 use super::plan::{plan, plan_table_update, plan_update};
 use super::ruleset::{Ruleset, TableKey};
 use super::uapi::*;
+use super::watch::{ForeignChanges, Watch};
 use crate::netlink::{
-    Attributes, ErrorReply, NLMSG_ERROR, RequestError, Socket, find_str, find_u32, messages,
+    Attributes, ErrorReply, NLMSG_ERROR, RequestError, Socket, find_u32, messages,
     netfilter_header, put_request,
 };
 use crate::netns::NetNs;
@@ -33,12 +34,12 @@ pub struct Report {
 impl Report {
     fn of(batch: &Batch) -> Self {
         let mut report = Self::default();
-        report.add(batch);
+        report.add(batch.ops());
         report
     }
 
-    pub(super) fn add(&mut self, batch: &Batch) {
-        for op in batch.ops() {
+    pub(super) fn add(&mut self, ops: &[Op]) {
+        for op in ops {
             self.ops.push(op.to_string());
             self.tables.insert(op.table.clone());
         }
@@ -69,8 +70,10 @@ pub struct Nft {
     protect: bool,
     /// In bytes.
     read_limit: usize,
-    /// The ruleset generation at which our tables were last known to be correct.
-    pub(super) known_generation: Option<u32>,
+    /// The generation that the ruleset has if only we have changed it since our tables were read. `None` if
+    /// their state is unknown.
+    known_generation: Option<u32>,
+    watch: Option<Watch>,
 }
 
 impl Nft {
@@ -90,6 +93,7 @@ impl Nft {
             protect: false,
             read_limit: usize::MAX,
             known_generation: None,
+            watch: None,
         })
     }
 
@@ -128,48 +132,26 @@ impl Nft {
         self
     }
 
-    /// Brings this owner's tables to the desired state, retrying if another process changes the
-    /// ruleset concurrently.
+    /// Follows the kernel's notifications, so that changes to other tables do not count against
+    /// [`is_unchanged`](Self::is_unchanged). This takes a second socket, and the calling thread must be in the
+    /// handle's namespace.
+    ///
+    /// # Errors
+    /// [`NftError::Io`] if the subscription fails.
+    pub fn with_watch(mut self) -> Result<Self, NftError> {
+        let watch = self.socket.port().and_then(Watch::open);
+        self.watch = Some(watch.map_err(|error| NftError::new(WATCH, error))?);
+        Ok(self)
+    }
+
+    /// Brings this owner's tables to the desired state, however often other tables change. If another process
+    /// changes these meanwhile, [`is_unchanged`](Self::is_unchanged) returns `false` afterwards.
     ///
     /// # Errors
     /// [`NftError::Plan`] if `desired` is invalid. See also [`observe`](Self::observe) and
     /// [`apply`](Self::apply).
     pub fn reconcile(&mut self, desired: &Ruleset) -> Result<Report, NftError> {
-        self.reconcile_with(|| desired)
-    }
-
-    /// Like [`reconcile`](Self::reconcile), for rules that are derived from those of other programs.
-    /// If these change after `desired` has begun to read them, either it is called again or
-    /// [`is_unchanged`](Self::is_unchanged) returns `false` afterwards.
-    ///
-    /// # Errors
-    /// See [`reconcile`](Self::reconcile).
-    pub fn reconcile_with<R: Borrow<Ruleset>>(
-        &mut self,
-        mut desired: impl FnMut() -> R,
-    ) -> Result<Report, NftError> {
-        self.socket.limit_lists(self.read_limit);
-
-        for _ in 0..MAX_ATTEMPTS {
-            let observed = self.observe()?;
-            let batch = plan(&observed, desired().borrow())?;
-            match self.apply(&batch) {
-                Ok(()) => return Ok(Report::of(&batch)),
-                Err(NftError::Busy { .. }) => {}
-                Err(NftError::Rejected {
-                    errno: Errno::EOPNOTSUPP | Errno::EINVAL,
-                    ..
-                }) if self.protect => {
-                    // Older kernels reject the table flags that protection needs, so retry without.
-                    self.protect = false;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-
-        Err(NftError::Busy {
-            operation: APPLY.to_owned(),
-        })
+        self.read_and_apply(Self::observe, |observed| Ok(plan(&observed, desired)?.ops))
     }
 
     /// Deletes this owner's tables and creates the desired ones in a single transaction, reading nothing but
@@ -178,33 +160,56 @@ impl Nft {
     /// # Errors
     /// See [`reconcile`](Self::reconcile).
     pub fn replace(&mut self, desired: &Ruleset) -> Result<Report, NftError> {
-        self.socket.limit_lists(self.read_limit);
-
-        for _ in 0..MAX_ATTEMPTS {
-            match self.try_replace(desired) {
-                Err(NftError::Busy { .. }) => {}
-                done => return done,
+        self.read_and_apply(Self::table_names, |mut observed| {
+            let mut ops = Vec::new();
+            for key in mem::take(&mut observed.tables).keys() {
+                ops.push(Op::new(key, Action::DeleteTable));
             }
-        }
-
-        Err(NftError::Busy {
-            operation: APPLY.to_owned(),
+            ops.extend(plan(&observed, desired)?.ops);
+            Ok(ops)
         })
     }
 
-    fn try_replace(&mut self, desired: &Ruleset) -> Result<Report, NftError> {
-        let generation = Some(self.generation()?);
-        let mut observed = self.table_names()?;
+    fn read_and_apply(
+        &mut self,
+        read: fn(&mut Self) -> Result<Observed, NftError>,
+        plan: impl Fn(Observed) -> Result<Vec<Op>, NftError>,
+    ) -> Result<Report, NftError> {
+        self.socket.limit_lists(self.read_limit);
 
-        let mut ops = Vec::new();
-        for key in mem::take(&mut observed.tables).keys() {
-            ops.push(Op::new(key, Action::DeleteTable));
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            self.known_generation = None;
+            let generation = self.generation()?;
+            if let Some(watch) = &mut self.watch {
+                watch.start_reading(&self.owner, generation);
+            }
+
+            let outcome = read(self).and_then(|observed| {
+                if let Some(watch) = &mut self.watch {
+                    watch.finish_reading(&observed);
+                }
+                let batch = Batch {
+                    ops: plan(observed)?,
+                    generation: Some(generation),
+                };
+                self.apply(&batch).map(|()| Report::of(&batch))
+            });
+
+            match outcome {
+                // Older kernels reject the table flags that protection needs, so retry without.
+                Err(NftError::Rejected {
+                    errno: Errno::EOPNOTSUPP | Errno::EINVAL,
+                    ..
+                }) if self.protect => self.protect = false,
+                Err(error)
+                    if error.may_be_conflict()
+                        && attempts < MAX_ATTEMPTS
+                        && self.generation()? != generation => {}
+                outcome => return outcome,
+            }
         }
-        ops.extend(plan(&observed, desired)?.ops);
-
-        let batch = Batch { ops, generation };
-        self.apply(&batch)?;
-        Ok(Report::of(&batch))
     }
 
     /// Changes chains and set elements without reading the tables, so that the cost depends only on
@@ -214,7 +219,7 @@ impl Nft {
     /// match what a previous call left in the kernel. Tables and sets are never created or deleted.
     ///
     /// # Errors
-    /// [`NftError::Busy`] if anyone else has changed the ruleset since the last call, in which case
+    /// [`NftError::Busy`] unless the tables are known to be [unchanged](Self::is_unchanged), in which case
     /// you should fall back to [`reconcile`](Self::reconcile). See also [`apply`](Self::apply).
     pub fn update(&mut self, from: &Ruleset, to: &Ruleset) -> Result<Report, NftError> {
         self.apply_unless_changed(plan_update(from, to)?)
@@ -234,29 +239,55 @@ impl Nft {
     }
 
     fn apply_unless_changed(&mut self, ops: Vec<Op>) -> Result<Report, NftError> {
-        let batch = Batch {
-            ops,
-            generation: self.known_generation,
-        };
-
-        // The kernel checks the generation, but only if we know one and have something to send.
-        if (batch.is_empty() || batch.generation.is_none()) && !self.is_unchanged()? {
+        if !self.is_unchanged()? {
             return Err(NftError::Busy {
                 operation: APPLY.to_owned(),
             });
         }
 
+        let batch = Batch {
+            ops,
+            generation: self.known_generation,
+        };
         self.apply(&batch)?;
         Ok(Report::of(&batch))
     }
 
-    /// Whether the ruleset is untouched since this handle last changed or verified it.
+    /// Whether this owner's tables are untouched since this handle last changed or verified them. Without a
+    /// [watch](Self::with_watch), a change to any table counts.
     ///
     /// # Errors
     /// Fails if the ruleset generation cannot be read.
     pub fn is_unchanged(&mut self) -> Result<bool, NftError> {
-        let present = self.generation()?;
-        Ok(self.known_generation == Some(present))
+        let Some(watch) = &mut self.watch else {
+            let present = self.generation()?;
+            return Ok(self.known_generation == Some(present));
+        };
+
+        watch.drain(&self.owner);
+        Ok(self.known_generation.is_some() && !watch.are_touched)
+    }
+
+    /// What other programs have changed since the last [`take_foreign_changes`](Self::take_foreign_changes).
+    /// Without a [watch](Self::with_watch), that could be anything.
+    pub fn foreign_changes(&mut self) -> &ForeignChanges {
+        static UNKNOWN: ForeignChanges = ForeignChanges::UNKNOWN;
+        let Some(watch) = &mut self.watch else {
+            return &UNKNOWN;
+        };
+
+        watch.drain(&self.owner);
+        &watch.foreign
+    }
+
+    /// Returns the [`foreign_changes`](Self::foreign_changes), and starts to collect them anew.
+    pub fn take_foreign_changes(&mut self) -> ForeignChanges {
+        let Some(watch) = &mut self.watch else {
+            return ForeignChanges::UNKNOWN;
+        };
+
+        watch.drain(&self.owner);
+        mem::take(&mut watch.foreign)
     }
 
     /// Has the kernel check these new tables, like `nft --check`. Nothing is changed.
@@ -282,58 +313,60 @@ impl Nft {
     /// Reads the tables of this owner, and the names of the others.
     ///
     /// # Errors
-    /// [`NftError::Busy`] if the ruleset keeps changing, or [`NftError::Rejected`] if the kernel
-    /// rejects a dump.
+    /// [`NftError::Rejected`] if the kernel rejects a dump, for example because one of these tables has just
+    /// been deleted.
     pub fn observe(&mut self) -> Result<Observed, NftError> {
-        for _ in 0..MAX_ATTEMPTS {
-            let generation = self.generation()?;
-            // The dumps are consistent only if no transaction was committed between them.
-            match self.tables() {
-                Ok(mut observed) if self.generation()? == generation => {
-                    observed.generation = Some(generation);
-                    return Ok(observed);
+        let generation = Some(self.generation()?);
+        let mut observed = Observed {
+            generation,
+            ..self.table_names()?
+        };
+
+        let tables: Vec<TableKey> = observed.owned().cloned().collect();
+        for table in &tables {
+            let lists: [(_, AddObject); 3] = [
+                (Kind::Chain, Observed::add_chain),
+                (Kind::Rule, Observed::add_rule),
+                (Kind::Set, Observed::add_set),
+            ];
+            for (kind, add) in lists {
+                for object in self.objects(kind, Some(table))? {
+                    add(&mut observed, table.family.number(), &object.attributes);
                 }
-                // `ENOENT` means that a set was deleted between two dumps.
-                Ok(_)
-                | Err(
-                    NftError::Busy { .. }
-                    | NftError::Rejected {
-                        errno: Errno::ENOENT,
-                        ..
-                    },
-                ) => {}
-                Err(error) => return Err(error),
             }
         }
 
-        Err(NftError::Busy {
-            operation: "read nf_tables".to_owned(),
-        })
+        // Elements can only be dumped one set at a time.
+        for (table, set) in observed.named_sets() {
+            self.list_elements(&table, &set, |elements| {
+                observed.add_elements(table.family.number(), elements);
+                Ok(())
+            })?;
+        }
+        Ok(observed)
     }
 
     /// Applies a plan atomically.
     ///
+    /// The kernel could check that the ruleset is still the observed one, but it does that for all tables together,
+    /// so a busy program would keep us from ever changing ours. Instead, a change that has come in between shows in
+    /// [`is_unchanged`](Self::is_unchanged), unless it makes an operation fail.
+    ///
     /// # Errors
-    /// [`NftError::Busy`] if the ruleset has changed since it was observed, or
     /// [`NftError::Rejected`] with the first operation that the kernel rejected.
     pub fn apply(&mut self, batch: &Batch) -> Result<(), NftError> {
-        // Reset this first, so that a failure leaves the kernel's state marked as unknown.
-        self.known_generation = None;
-
-        let mut generation = batch.generation;
+        self.known_generation = batch.generation;
         for ops in batch.transactions() {
-            self.commit(ops, generation)?;
-
-            // Each transaction increases the generation by one. The kernel skips 0.
-            generation = generation.map(|generation| generation.wrapping_add(1).max(1));
+            if let Err(error) = self.commit(ops, None) {
+                self.known_generation = None;
+                return Err(error);
+            }
         }
-
-        self.known_generation = generation;
         Ok(())
     }
 
-    /// Applies operations as one transaction, if the rules still have this generation.
-    fn commit(&mut self, ops: &[Op], generation: Option<u32>) -> Result<(), NftError> {
+    /// Applies operations as one transaction. With a generation, the ruleset must still have that.
+    pub(super) fn commit(&mut self, ops: &[Op], generation: Option<u32>) -> Result<(), NftError> {
         let mut transaction = self.unfinished_transaction(ops, generation)?;
         put_request(
             &mut transaction.bytes,
@@ -342,13 +375,43 @@ impl Nft {
             self.socket.next_sequence(),
             &[&netfilter_header(0, SUBSYSTEM)],
         );
-        self.send(&transaction)?;
+        if transaction.bytes.len() > MAX_WATCHED_LEN {
+            self.send_unwatched(&transaction)?;
+        } else {
+            self.send(&transaction)?;
+        }
+
+        self.known_generation = self.known_generation.map(next_generation);
+        if let Some(watch) = &mut self.watch {
+            watch.add_own_tables(ops);
+            watch.drain(&self.owner);
+        }
 
         #[cfg(feature = "tracing")]
         for op in ops {
             tracing::debug!(%op, "nf_tables changed");
         }
         Ok(())
+    }
+
+    /// While someone listens, the kernel takes a page of memory to describe each rule and element of a transaction.
+    fn send_unwatched(&mut self, transaction: &Transaction<'_>) -> Result<(), NftError> {
+        let Some(mut watch) = self.watch.take() else {
+            return self.send(transaction);
+        };
+
+        // After an error the watch is gone, and we go by the generation.
+        let error = |error| NftError::new(WATCH, error);
+        let mut expected = watch.pause(&self.owner).map_err(error)?;
+        let sent = self.send(transaction);
+        watch.resume().map_err(error)?;
+
+        if sent.is_ok() {
+            expected = expected.map(next_generation);
+        }
+        watch.catch_up(expected, self.generation()?);
+        self.watch = Some(watch);
+        sent
     }
 
     fn send(&mut self, transaction: &Transaction<'_>) -> Result<(), NftError> {
@@ -382,7 +445,11 @@ impl Nft {
                 Err(error) => return Err(NftError::new(APPLY, error)),
             }
 
-            for message in messages(&datagram).filter(|message| message.kind == NLMSG_ERROR) {
+            for message in messages(&datagram) {
+                let message = message.map_err(|error| NftError::new(APPLY, error))?;
+                if message.kind != NLMSG_ERROR {
+                    continue;
+                }
                 let Some(ErrorReply { errno, reason }) = ErrorReply::parse(message) else {
                     return Err(NftError::new(APPLY, RequestError::Malformed));
                 };
@@ -456,9 +523,9 @@ impl Nft {
         let mut generation = None;
         self.socket
             .request(kind, 0, &[&header], |message| {
-                if let Some((_, attributes)) = message.netfilter() {
-                    generation = find_u32(attributes, NFTA_GEN_ID);
-                }
+                let (_, attributes) = message.netfilter()?;
+                generation = find_u32(attributes, NFTA_GEN_ID);
+                Ok(())
             })
             .map_err(|error| NftError::new(operation, error))?;
 
@@ -472,102 +539,18 @@ impl Nft {
             ..Observed::empty(self.owner.clone())
         };
 
-        self.list(
-            "list tables",
-            NFT_MSG_GETTABLE,
-            0,
-            &Attributes::default(),
-            |family, attributes| {
-                observed.add_table(family, attributes);
-            },
-        )?;
+        for object in self.objects(Kind::Table, None)? {
+            observed.add_table(object.table.family.number(), &object.attributes);
+        }
         Ok(observed)
     }
 
-    fn tables(&mut self) -> Result<Observed, NftError> {
-        let mut observed = self.table_names()?;
-
-        let tables: Vec<TableKey> = observed.owned().cloned().collect();
-        for table in &tables {
-            let family = table.family.number();
-
-            // The attribute with the table's name has the same number in chains, rules and sets.
-            let mut filter = Attributes::default();
-            filter.put_str(NFTA_CHAIN_TABLE, &table.name);
-
-            let lists: [(_, _, AddObject); 3] = [
-                ("list chains", NFT_MSG_GETCHAIN, Observed::add_chain),
-                ("list rules", NFT_MSG_GETRULE, Observed::add_rule),
-                ("list sets", NFT_MSG_GETSET, Observed::add_set),
-            ];
-            for (operation, kind, add) in lists {
-                self.list(operation, kind, family, &filter, |family, attributes| {
-                    // The kernel does not apply the filter to every type of object.
-                    if find_str(attributes, NFTA_CHAIN_TABLE).as_ref() == Some(&table.name) {
-                        add(&mut observed, family, attributes);
-                    }
-                })?;
-            }
-        }
-
-        // Elements can only be dumped one set at a time.
-        for (table, set) in observed.named_sets() {
-            let mut filter = Attributes::default();
-            filter
-                .put_str(NFTA_SET_ELEM_LIST_TABLE, &table.name)
-                .put_str(NFTA_SET_ELEM_LIST_SET, &set);
-
-            let family = table.family.number();
-            self.list(
-                "list elements",
-                NFT_MSG_GETSETELEM,
-                family,
-                &filter,
-                |family, attributes| {
-                    observed.add_elements(family, attributes);
-                },
-            )?;
-        }
-
-        Ok(observed)
-    }
-
-    /// Lists objects and passes the family and the attributes of each to `each`.
-    pub(crate) fn list(
-        &mut self,
-        operation: &'static str,
-        kind: u16,
-        family: u8,
-        filter: &Attributes,
-        mut each: impl FnMut(u8, &[u8]),
-    ) -> Result<(), NftError> {
-        let filter = filter.finish().ok_or_else(|| NftError::TooLong {
-            operation: operation.to_owned(),
-        })?;
-
-        let body = [&netfilter_header(family, 0), filter];
-        let listed = self.socket.list((SUBSYSTEM << 8) | kind, &body, |message| {
-            if let Some((family, attributes)) = message.netfilter() {
-                each(family, attributes);
-            }
-        });
-        listed.map_err(|error| NftError::new(operation, error))
-    }
-
-    /// A [`list`](Self::list) in the calling thread's namespace that fails beyond `max_len` bytes. It has a socket of
-    /// its own, so that the rest of a longer list need not be read.
-    pub(crate) fn list_within(
-        max_len: usize,
-        kind: u16,
-        family: u8,
-        filter: &Attributes,
-        mut each: impl FnMut(&[u8]),
-    ) -> Result<(), NftError> {
+    /// Opens a handle in the calling thread's namespace whose lists fail beyond `max_len` bytes together. The rest of
+    /// a longer one is never read.
+    pub(crate) fn open_within(max_len: usize) -> Result<Self, NftError> {
         let mut nft = Self::open()?;
         nft.socket.limit_lists(max_len);
-        nft.list("list elements", kind, family, filter, |_, object| {
-            each(object)
-        })
+        Ok(nft)
     }
 }
 
@@ -578,6 +561,11 @@ type AddObject = fn(&mut Observed, u8, &[u8]);
 struct Transaction<'b> {
     bytes: Vec<u8>,
     ops: BTreeMap<u32, &'b Op>,
+}
+
+/// Each transaction increases the generation by one. The kernel skips 0.
+fn next_generation(generation: u32) -> u32 {
+    generation.wrapping_add(1).max(1)
 }
 
 /// Appends a message to a transaction. Returns `None` if it is too long.
@@ -605,13 +593,16 @@ fn rejection(op: Option<&Op>, errno: Errno, reason: String) -> NftError {
 }
 
 const OPEN: &str = "open nf_tables";
+const WATCH: &str = "follow the changes of nf_tables";
 const DEFAULT_OWNER: &str = "overlay";
 /// How errors describe a transaction as a whole.
 const APPLY: &str = "change nf_tables";
-/// How many times to try when racing with other changes to the ruleset.
+/// How many times to try when another program is changing the same table.
 pub(super) const MAX_ATTEMPTS: usize = 8;
 /// About 5,000 rules, or 30,000 to 100,000 elements.
 const READ_LIMIT: usize = 2 << 20;
+/// About 100 rules or 1,000 elements.
+const MAX_WATCHED_LEN: usize = 32 * 1024;
 /// Room for the errors of a large transaction.
 const RECEIVE_BUFFER_LEN: usize = 4 << 20;
 /// What the kernel needs in a send buffer besides the message.

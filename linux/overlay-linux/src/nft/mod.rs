@@ -37,6 +37,7 @@ mod forwarding;
 mod fragments;
 mod handle;
 mod instruction;
+pub(crate) mod lists;
 mod messages;
 mod observed;
 mod plan;
@@ -50,6 +51,7 @@ pub(crate) mod uapi;
 mod user_data;
 mod value;
 mod virtual_ips;
+mod watch;
 
 pub use batch::{Batch, Op};
 pub use counters::Counter;
@@ -69,3 +71,4 @@ pub use ruleset::{
 };
 pub use value::{Type, Value, ValueError};
 pub use virtual_ips::VipServers;
+pub use watch::ForeignChanges;

@@ -234,7 +234,7 @@ fn hook_device(hook: &[u8]) -> Option<String> {
     }
 
     let (_, name) = attributes(find(hook, NFTA_HOOK_DEVS)?).next()?;
-    text(name)
+    Some(text(name))
 }
 
 fn element_data(entry: &[u8]) -> EncodedData {

@@ -179,7 +179,7 @@ proptest! {
         let mut observed = Observed::empty("o");
         let key = TableKey::ip("t");
         observed.tables.insert(key, ObservedTable::default());
-        for message in messages(&bytes) {
+        for message in messages(&bytes).flatten() {
             let _ = ErrorReply::parse(message);
             let _ = message.netfilter();
         }

@@ -50,6 +50,8 @@ pub(crate) const NFT_MSG_GETSETELEM: u16 = 13;
 
 pub(crate) const NFT_MSG_DELSETELEM: u16 = 14;
 
+pub(crate) const NFT_MSG_NEWGEN: u16 = 15;
+
 pub(crate) const NFT_MSG_GETGEN: u16 = 16;
 
 pub(crate) const NFTA_LIST_ELEM: u16 = 1;
@@ -65,10 +67,12 @@ pub(crate) const NFT_TABLE_F_PERSIST: u32 = 4;
 
 pub(crate) const NFTA_TABLE_NAME: u16 = 1;
 pub(crate) const NFTA_TABLE_FLAGS: u16 = 2;
+pub(crate) const NFTA_TABLE_HANDLE: u16 = 4;
 
 pub(crate) const NFTA_TABLE_USERDATA: u16 = 6;
 
 pub(crate) const NFTA_CHAIN_TABLE: u16 = 1;
+pub(crate) const NFTA_CHAIN_HANDLE: u16 = 2;
 pub(crate) const NFTA_CHAIN_NAME: u16 = 3;
 pub(crate) const NFTA_CHAIN_HOOK: u16 = 4;
 pub(crate) const NFTA_CHAIN_POLICY: u16 = 5;
@@ -103,6 +107,7 @@ pub(crate) const NFTA_SET_ID: u16 = 10;
 pub(crate) const NFTA_SET_TIMEOUT: u16 = 11;
 pub(crate) const NFTA_SET_GC_INTERVAL: u16 = 12;
 pub(crate) const NFTA_SET_USERDATA: u16 = 13;
+pub(crate) const NFTA_SET_HANDLE: u16 = 16;
 pub(crate) const NFTA_SET_EXPR: u16 = 17;
 
 pub(crate) const NFTA_SET_ELEM_KEY: u16 = 1;

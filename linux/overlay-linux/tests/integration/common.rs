@@ -39,6 +39,18 @@ pub fn require_fwd() {
     }
 }
 
+/// Runs a shell script in a namespace, and returns its output.
+pub fn run(netns: &NetNs, script: &str) -> String {
+    let output = netns.run(|| {
+        std::process::Command::new("sh")
+            .args(["-ec", script])
+            .output()
+    });
+    let output = output.unwrap().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
 pub fn name(name: &str) -> LinkName {
     LinkName::new(name).unwrap()
 }

@@ -18,6 +18,7 @@ extern crate test_harness;
 mod common;
 mod conntrack;
 mod firewall;
+mod foreign_objects;
 mod hosts;
 mod keeper;
 mod link_plan;

@@ -1,6 +1,6 @@
 //! What the kernel has made itself is never taken for ours, and deleting a stale object costs no desired one.
 
-use std::{process::Command, sync::Arc};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use overlay_core::MacAddr;
@@ -9,7 +9,7 @@ use overlay_linux::link::{
 };
 use overlay_linux::netns::NetNs;
 
-use crate::common::{name, netns, reconcile, reconcile_fully, vni};
+use crate::common::{name, netns, reconcile, reconcile_fully, run, vni};
 
 #[test(namespaces, programs("bridge"))]
 fn a_learned_fdb_entry_is_neither_deleted_nor_taken_for_a_desired_one() {
@@ -128,11 +128,4 @@ fn host_with_link() -> (Arc<NetNs>, Netlink, Desired) {
     desired.links.insert(name("eth0"), link);
     reconcile_fully(&netlink, &desired);
     (host, netlink, desired)
-}
-
-fn run(netns: &NetNs, script: &str) -> String {
-    let output = netns.run(|| Command::new("sh").args(["-ec", script]).output());
-    let output = output.unwrap().unwrap();
-    assert!(output.status.success(), "{script}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
 }

@@ -56,7 +56,8 @@ fn copy_defaults(netlink: &Netlink) -> Result<(), LinkError> {
 
         let table = FIRST_TABLE | (interface.index & INDEX_MASK);
         netlink.set_unowned_route(&route.clone().in_table(table))?;
-        add_rule(netlink, &Rule::new(version, BEFORE_MAIN, Route::MAIN))?;
+        let specific_routes = Rule::new(version, BEFORE_MAIN, Route::MAIN).without_default_route();
+        add_rule(netlink, &specific_routes)?;
 
         let sources = interface.addresses.iter().map(IpNet::addr).chain(route.src);
         for source in sources.filter(|source| IpVersion::of(*source) == version) {
@@ -107,7 +108,7 @@ fn add_rule(netlink: &Netlink, rule: &Rule) -> Result<(), LinkError> {
     if netlink.rules_of_others()?.contains(rule) {
         return Ok(());
     }
-    netlink.add_unowned_rule(rule, rule.table == Route::MAIN)
+    netlink.add_unowned_rule(rule)
 }
 
 fn apply(netlink: &Netlink, change: Change) -> Result<(), LinkError> {

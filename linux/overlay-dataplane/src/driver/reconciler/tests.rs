@@ -15,7 +15,7 @@ use overlay_linux::link::{Change, NeighbourKey, Netlink, Op, Route};
 use test_harness::wait_until;
 
 use super::*;
-use crate::kernel::underlay::KernelFeatures;
+use crate::kernel::{host_routes::RouteCache, underlay::KernelFeatures};
 use crate::{
     Endpoint, Host, Interface, Phase, State, Workload,
     driver::check::{create_netns, create_uplink, example_interfaces, example_state, host_addr},
@@ -57,6 +57,39 @@ fn a_draining_endpoint_changes_only_elements_and_leaves_nothing_to_do() {
         assert_eq!(host.reconciler.rules.comparisons, comparisons, "{phase:?}");
         assert_eq!(host.compare().changes, 0, "{phase:?}");
     }
+}
+
+#[test(namespaces, programs("nft"))]
+fn changes_to_other_tables_are_followed_without_reading_ours() {
+    let mut host = TestHost::new();
+    let comparisons = host.reconciler.rules.comparisons;
+    let nft = |command| assert!(Command::new("nft").arg(command).status().unwrap().success());
+
+    nft("add table inet bans; add set inet bans banned { type ipv4_addr; }");
+    host.reconciler.distrust_rules();
+    assert_eq!(host.sync().changes, 0);
+
+    nft("add element inet bans banned { 198.51.100.1 }");
+    assert!(!host.reconciler.have_rules_changed());
+    change(&mut host.state, 0);
+    assert!(host.sync().changes > 0);
+
+    // These rules apply to published ports, or need rules of ours beside them.
+    for command in [
+        "add chain inet bans input { type filter hook input priority 0; }
+         add rule inet bans input ip saddr @banned drop",
+        "add element inet bans banned { 198.51.100.2 }",
+        "add chain inet bans forward { type filter hook forward priority 0; policy drop; }",
+    ] {
+        nft(command);
+        assert!(host.reconciler.have_rules_changed());
+        host.reconciler.distrust_rules();
+        assert!(host.sync().changes > 0, "{command}");
+        assert!(!host.reconciler.have_rules_changed());
+    }
+
+    assert_eq!(host.reconciler.rules.comparisons, comparisons);
+    assert_eq!(host.compare().changes, 0);
 }
 
 #[test(namespaces)]
@@ -358,7 +391,12 @@ impl TestHost {
         self.state.finish_update();
 
         // The link-local address appears at some time, and would change the topology.
-        let mut underlay = Underlay::read(host_addr(1), KernelFeatures::probe()).unwrap();
+        let mut underlay = Underlay::read(
+            host_addr(1),
+            KernelFeatures::probe(),
+            &mut RouteCache::default(),
+        )
+        .unwrap();
         underlay.addresses = [(host_addr(1), "eth1".to_owned())].into();
 
         let session = Session::at(Duration::from_secs(1), 1);

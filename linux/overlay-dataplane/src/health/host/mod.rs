@@ -100,7 +100,7 @@ impl HostChecks {
                 findings.extend(examine_published_ports(&firewall, device, topology));
                 findings.extend(docker_bridge::examine(&firewall));
             }
-            // Reading fails while another program is changing the rules. Carry the previous results over, so that an
+            // Reading fails while another program is changing the rules of iptables-legacy. Carry the previous results over, so that an
             // existing finding does not appear to be resolved.
             Err(_) => {
                 problems.dropped_flows = self.previous.dropped_flows.clone();

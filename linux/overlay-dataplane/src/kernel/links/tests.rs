@@ -215,7 +215,7 @@ fn underlay() -> Underlay {
         can_rewrite_packets: true,
         is_ipv6_only: false,
         bridge_netfilter: None,
-        networks: Vec::new(),
+        networks: Default::default(),
         interface: None,
         card: crate::model::underlay::Card::Other,
         addr: "192.0.2.1".parse().unwrap(),

@@ -21,7 +21,6 @@ use overlay_linux::{
 
 use super::{TABLE, port_key};
 use crate::model::{
-    gateway::GatewayBridge,
     ip_fields::IpFields,
     link_names::{GATEWAY_LINKS, INGRESS_DEVICE},
     topology::Topology,
@@ -55,14 +54,15 @@ pub(super) fn add_rewrites(table: &mut Table, topology: &Topology, ip: IpFields)
 pub(crate) fn add_base_chains(
     ruleset: &mut Ruleset,
     firewall: Option<&Firewall>,
-    gateway: GatewayBridge,
+    topology: &Topology,
 ) {
+    if !topology.underlay.can_rewrite_packets {
+        return;
+    }
+
+    let gateway = topology.gateway;
     for ip in gateway.ip_versions() {
         let table = ruleset.table(ip.table(TABLE));
-        if !table.chains.contains_key(SHOW) {
-            continue;
-        }
-
         let stand_in = gateway.mesh_stand_in(ip.version);
         let packets = if firewall.is_none_or(|firewall| firewall.forwards_by_destination(stand_in))
         {

@@ -15,8 +15,9 @@ use super::{DNAT_PRIORITY, TABLE, entry, port_maps};
 use crate::model::{gateway::GatewayBridge, ip_fields::IpFields, link_names::GATEWAY_BRIDGE};
 
 /// What to do with the clients that have to pass input rules.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum Admission {
+    #[default]
     ByTranslation,
     /// Refuses them all, because the kernel has rejected the translation.
     Nobody,

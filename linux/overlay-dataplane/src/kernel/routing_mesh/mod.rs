@@ -47,6 +47,7 @@ pub(crate) mod input_rules;
 mod port_maps;
 mod served_ports;
 pub(crate) mod unserved;
+pub(crate) mod uplink_routes;
 pub(crate) mod uplinks;
 
 use overlay_linux::nft::Ruleset;

@@ -2,78 +2,24 @@
 //!
 //! Such hosts usually select a routing table by source address, which does not work for replies
 //! from published ports because conntrack restores their source only after routing. Instead, each
-//! connection is marked with its uplink, and the mark selects a copy of that uplink's routes. None
-//! of this is set up on a host with a single uplink.
+//! connection is marked with its uplink, and the mark selects [that uplink's routes](super::uplink_routes).
+//! None of this is set up on a host with a single uplink.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::RangeInclusive,
-};
+use std::ops::RangeInclusive;
 
 use overlay_linux::{
-    link::{self, Desired, Interface, IpVersion, Route},
+    link::{self, Desired, IpVersion, Route},
     nft::{BaseChain, Chain, Expression, Field, Hook, Rule, Table, WritableField},
 };
 
 use super::port_maps;
-use crate::model::{topology::Topology, underlay::Uplink};
-
-/// The uplinks among the external `devices`, by name. Empty unless there are several.
-pub(crate) fn find(
-    interfaces: &[Interface],
-    devices: &BTreeSet<String>,
-    mut routes: Vec<Route>,
-) -> BTreeMap<String, Uplink> {
-    routes.retain(|route| route.table != Route::LOCAL && !TABLES.contains(&route.table));
-
-    let mut uplinks = BTreeMap::new();
-    for interface in interfaces
-        .iter()
-        .filter(|interface| devices.contains(interface.name.as_str()))
-    {
-        // Derive the mark from the interface index, which is stable for as long as the device
-        // exists, so that connections keep their uplink when the data plane restarts. The mark has
-        // room for 24 bits of the index.
-        let mark = uplink_mark(interface.index);
-        let routes = routes_for_replies(interface, &routes, mark);
-
-        // Only an interface with a default route counts as an uplink.
-        if routes.iter().any(|route| route.dest.prefix_len() == 0) {
-            uplinks.insert(interface.name.to_string(), Uplink { mark, routes });
-        }
-    }
-
-    if uplinks.len() < 2 {
-        uplinks.clear();
-    }
-    uplinks
-}
+use crate::model::topology::Topology;
 
 /// The mark that routes the replies of published ports back through the interface with this index.
 /// It has no effect on a host with a single uplink.
 #[must_use]
 pub const fn uplink_mark(interface_index: u32) -> u32 {
     *TABLES.start() | (interface_index & !MASK)
-}
-
-/// The best route to each destination through an interface.
-fn routes_for_replies(interface: &Interface, routes: &[Route], table: u32) -> Vec<Route> {
-    let mut by_destination = BTreeMap::new();
-
-    for route in routes
-        .iter()
-        .filter(|route| route.dev.as_ref() == Some(&interface.name))
-    {
-        // Routes are sorted by metric, so the first one for a destination is the best.
-        by_destination.entry(route.dest).or_insert_with(|| Route {
-            table,
-            onlink: route.via.is_some_and(|via| via.is_ipv4()),
-            src: None,
-            ..route.clone()
-        });
-    }
-
-    by_destination.into_values().collect()
 }
 
 /// Adds the routing tables and their policy rules.
@@ -85,12 +31,20 @@ pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology, to_workload
             .routes
             .extend(to_workloads.map(|route| route.in_table(uplink.mark)));
 
+        let rule = |version, preference| {
+            link::Rule::new(version, preference, uplink.mark).with_mark(uplink.mark, u32::MAX)
+        };
         for route in &uplink.routes {
             let version = IpVersion::of(route.dest.addr());
-            let rule = link::Rule::new(version, RULE_PREFERENCE, uplink.mark);
-
             desired.routes.insert(route.clone());
-            desired.rules.insert(rule.with_mark(uplink.mark, u32::MAX));
+            desired.rules.insert(rule(version, RULE_PREFERENCE));
+        }
+
+        // The host's tables come after the specific routes among the copies, and before their default route.
+        for lookup in &uplink.lookups {
+            let copies = rule(lookup.ip_version, *RULE_PREFERENCES.start());
+            desired.rules.insert(copies.without_default_route());
+            desired.rules.insert(lookup.clone());
         }
     }
 }
@@ -128,7 +82,11 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
 pub(crate) const TABLES: RangeInclusive<u32> = 0x5a00_0000..=0x5aff_ffff;
 /// The bits that identify a mark as an uplink mark.
 const MASK: u32 = 0xff00_0000;
-/// The preference of the policy rules.
+/// The preferences of all our policy rules.
+pub(crate) const RULE_PREFERENCES: RangeInclusive<u32> = 145..=147;
+/// The preference of those that select one of the host's tables.
+pub(super) const LOOKUP_PREFERENCE: u32 = 146;
+/// The preference of those that select a whole table of ours.
 pub(crate) const RULE_PREFERENCE: u32 = 147;
 /// The table `mangle` of iptables has the priority -150.
 const AFTER_MANGLE: i32 = -140;

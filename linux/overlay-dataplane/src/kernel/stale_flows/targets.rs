@@ -113,12 +113,8 @@ impl<'s> EndedTargets<'s> {
         if subnet.contains(&target) {
             // Other programs' rules lead to the gateway's own address, as `REDIRECT` does, or to real hosts
             // in the same range.
-            let is_foreign = target == subnet.addr()
-                || topology
-                    .underlay
-                    .networks
-                    .iter()
-                    .any(|net| net.contains(&target));
+            let real_network = topology.underlay.networks.find_overlap(target.into());
+            let is_foreign = target == subnet.addr() || real_network.is_some();
             return !is_foreign && !self.is_local(target);
         }
 

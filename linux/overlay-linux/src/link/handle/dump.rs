@@ -6,16 +6,17 @@ use netlink_packet_route::RouteNetlinkMessage as Message;
 use nix::errno::Errno;
 use nix::libc::NETLINK_ROUTE;
 
-use super::{Netlink, body, parse};
+use super::{Netlink, body};
 use crate::link::error::LinkError;
-use crate::netlink::{RequestError, Socket};
+use crate::netlink::{Malformed, RequestError, Socket};
 use crate::netns::visit;
 
 /// A request for a list.
 pub(in crate::link) struct Dump {
     /// What it lists, for error messages.
     objects: &'static str,
-    request: Message,
+    kind: u16,
+    body: Vec<u8>,
     /// How many bytes are read if the namespace is not ours.
     max_len: usize,
     is_filtered: bool,
@@ -29,10 +30,21 @@ pub(in crate::link) struct Listed<T> {
 }
 
 impl Dump {
-    pub(in crate::link) const fn new(objects: &'static str, request: Message) -> Self {
+    pub(in crate::link) fn new(objects: &'static str, request: &Message) -> Self {
+        let body = body(request).expect("a request for a dump has only a few numbers");
+        Self::of_header(objects, request.message_type(), body)
+    }
+
+    /// For the objects that [`Message`] does not have.
+    pub(in crate::link) const fn of_header(
+        objects: &'static str,
+        kind: u16,
+        body: Vec<u8>,
+    ) -> Self {
         Self {
             objects,
-            request,
+            kind,
+            body,
             max_len: MAX_LEN,
             is_filtered: false,
             is_foreign: false,
@@ -44,7 +56,7 @@ impl Dump {
         self
     }
 
-    /// Makes the kernel apply the routing table or the link that the request names, and leave out cached routes.
+    /// Makes the kernel apply the routing table, the protocol or the link that the request names, and leave out cached routes.
     pub(in crate::link) const fn filtered(mut self) -> Self {
         self.is_filtered = true;
         self
@@ -66,7 +78,7 @@ impl Netlink {
     pub(in crate::link) fn list_all<T>(
         &self,
         dump: &Dump,
-        decode: impl Fn(Message) -> Option<T>,
+        decode: impl FnMut(&[u8]) -> Result<Option<T>, Malformed>,
     ) -> Result<Vec<T>, LinkError> {
         let listed = self.list(dump, decode)?;
         if !listed.is_complete {
@@ -75,12 +87,12 @@ impl Netlink {
         Ok(listed.entries)
     }
 
-    /// Reads a list up to the handle's limit. Messages are decoded as they arrive, because a parsed one can take
-    /// several kilobytes.
+    /// Reads a list up to the handle's limit. Messages are decoded as they arrive, so that those which the
+    /// caller leaves out take no memory.
     pub(in crate::link) fn list<T>(
         &self,
         dump: &Dump,
-        decode: impl Fn(Message) -> Option<T>,
+        mut decode: impl FnMut(&[u8]) -> Result<Option<T>, Malformed>,
     ) -> Result<Listed<T>, LinkError> {
         let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
         let max_len = if self.is_limited || dump.is_foreign {
@@ -94,13 +106,14 @@ impl Netlink {
             entries.clear();
             socket.limit_lists(max_len);
 
-            match run(&mut socket, dump, &mut |message| {
-                entries.extend(decode(message))
+            match run(&mut socket, dump, &mut |body| {
+                entries.extend(decode(body)?);
+                Ok(())
             }) {
-                // The kernel lacks the protocol family, or the routing table does not exist.
+                // The kernel lacks the protocol family, or the routing table or the link does not exist.
                 Ok(())
                 | Err(RequestError::Rejected {
-                    errno: Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT | Errno::ENOENT,
+                    errno: Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT | Errno::ENOENT | Errno::ENODEV,
                     ..
                 }) => break,
                 Err(RequestError::Interrupted) => {}
@@ -127,21 +140,14 @@ impl Netlink {
 fn run(
     socket: &mut Socket,
     dump: &Dump,
-    each: &mut dyn FnMut(Message),
+    each: &mut dyn FnMut(&[u8]) -> Result<(), Malformed>,
 ) -> Result<(), RequestError> {
-    let request = &dump.request;
-    let body = body(request)?;
-
     // The option also changes what the kernel accepts in other requests, so it does not stay on.
     if dump.is_filtered {
         socket.set_strict(true)?;
     }
 
-    let listed = socket.list(request.message_type(), &[&body], |entry| {
-        if let Some(message) = parse(entry) {
-            each(message);
-        }
-    });
+    let listed = socket.list(dump.kind, &[&dump.body], |entry| each(entry.body));
 
     if dump.is_filtered {
         socket.set_strict(false)?;

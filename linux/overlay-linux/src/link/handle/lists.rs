@@ -5,21 +5,23 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
-use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
+use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::neighbour::NeighbourMessage;
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol};
-use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
+use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
+use nix::libc::{NUD_PERMANENT, RTPROT_KERNEL};
 
 use super::Netlink;
-use super::dump::{Dump, Listed};
-use crate::link::decode::{self, RawFdb, RawLink, RawNeighbour, RawRoute};
+use super::dump::Dump;
+use crate::link::decode::{self, RawAddress, RawFdb, RawLink, RawNeighbour, RawRoute};
 use crate::link::encode::{self, address_family};
 use crate::link::error::LinkError;
 use crate::link::name::LinkName;
 use crate::link::observed::ObservedLink;
 use crate::link::ownership::Ownership;
 use crate::link::route::{IpVersion, Route, Rule};
+use crate::netlink::Malformed;
 
 /// The links of a namespace by index, with their addresses.
 #[derive(Debug, Default)]
@@ -36,7 +38,7 @@ pub(in crate::link) struct LinkTable {
     pub(in crate::link) lacks_addresses: bool,
 }
 
-/// The routes of both IP versions in all tables.
+/// Routes of both IP versions.
 #[derive(Debug, Default)]
 pub(in crate::link) struct RawRoutes {
     pub(in crate::link) unicast: Vec<RawRoute>,
@@ -44,6 +46,26 @@ pub(in crate::link) struct RawRoutes {
     receiving: BTreeSet<(u32, IpAddr)>,
     /// The IP versions whose routes were too many to read them all.
     pub(in crate::link) incomplete: Vec<IpVersion>,
+}
+
+/// The routes that a dump asks for. The kernel applies this itself.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::link) enum RouteFilter {
+    All,
+    Table(u32),
+    /// Those with [`Ownership::PROTOCOL`], in any table.
+    OwnProtocol,
+}
+
+impl RawRoutes {
+    fn add(&mut self, routes: Vec<RawRoute>) {
+        for raw in routes {
+            self.receiving.extend(raw.receiving());
+            if raw.is_unicast() {
+                self.unicast.push(raw);
+            }
+        }
+    }
 }
 
 impl LinkTable {
@@ -132,7 +154,7 @@ impl LinkTable {
     ) -> BTreeSet<Route> {
         routes
             .into_iter()
-            .filter(|raw| !matches!(raw.protocol, RouteProtocol::Kernel | RouteProtocol::Ra))
+            .filter(|raw| !matches!(raw.protocol, RTPROT_KERNEL | RTPROT_RA))
             .filter(|raw| is_owned(raw, raw.index.and_then(|index| self.links.get(&index))))
             .map(|raw| self.route(raw))
             .collect()
@@ -152,13 +174,13 @@ impl Netlink {
     pub(in crate::link) fn link_table(&self) -> Result<LinkTable, LinkError> {
         let mut table = self.links_without_addresses()?;
 
-        let dump = Dump::new("addresses", Message::GetAddress(AddressMessage::default()));
-        table.add_addresses(self.list_all(&dump, RawAddress::decode)?);
+        let dump = Dump::new("addresses", &Message::GetAddress(AddressMessage::default()));
+        table.add_addresses(self.list_all(&dump, decode::address)?);
         Ok(table)
     }
 
     pub(in crate::link) fn links_without_addresses(&self) -> Result<LinkTable, LinkError> {
-        let dump = Dump::new("links", Message::GetLink(encode::all_links()));
+        let dump = Dump::new("links", &Message::GetLink(encode::all_links()));
         Ok(LinkTable::of(self.list_all(&dump, link)?))
     }
 
@@ -167,8 +189,8 @@ impl Netlink {
     pub(in crate::link) fn table_of_link(&self, link: RawLink) -> Result<LinkTable, LinkError> {
         let mut request = AddressMessage::default();
         request.header.index = link.index;
-        let dump = Dump::new("addresses", Message::GetAddress(request)).filtered();
-        let addresses = self.list(&dump, RawAddress::decode)?;
+        let dump = Dump::new("addresses", &Message::GetAddress(request)).filtered();
+        let addresses = self.list(&dump, decode::address)?;
 
         let mut table = LinkTable::of([link]);
         table.add_addresses(addresses.entries);
@@ -181,56 +203,48 @@ impl Netlink {
         &self,
         tables: &BTreeSet<u32>,
     ) -> Result<RawRoutes, LinkError> {
+        self.routes_and_tables(RouteFilter::All, tables)
+    }
+
+    /// At least the routes that an owner of `tables` may have added, and those that the kernel adds along with
+    /// an address. A host's other routes are not read, because a BGP router has a million of them.
+    pub(in crate::link) fn routes_of_owner(
+        &self,
+        mut tables: BTreeSet<u32>,
+    ) -> Result<RawRoutes, LinkError> {
+        if self.is_limited {
+            return self.raw_routes(&tables);
+        }
+        tables.insert(Route::LOCAL);
+        self.routes_and_tables(RouteFilter::OwnProtocol, &tables)
+    }
+
+    fn routes_and_tables(
+        &self,
+        filter: RouteFilter,
+        tables: &BTreeSet<u32>,
+    ) -> Result<RawRoutes, LinkError> {
         let mut routes = RawRoutes::default();
         for ip_version in [IpVersion::V4, IpVersion::V6] {
-            let mut listed = self.list_routes(ip_version, None)?;
+            let list = |filter| self.list(&route_dump(ip_version, filter), decode::route);
 
+            let mut listed = list(filter)?;
             if !listed.is_complete {
                 routes.incomplete.push(ip_version);
-                listed.entries.retain(|entry| {
-                    entry
-                        .unicast
-                        .as_ref()
-                        .is_none_or(|raw| !tables.contains(&raw.route.table))
-                });
+            }
+            if !listed.is_complete || !matches!(filter, RouteFilter::All) {
+                listed
+                    .entries
+                    .retain(|raw| !tables.contains(&raw.route.table));
                 for &table in tables {
                     listed
                         .entries
-                        .extend(self.list_routes(ip_version, Some(table))?.entries);
+                        .extend(list(RouteFilter::Table(table))?.entries);
                 }
             }
-
-            for entry in listed.entries {
-                routes.unicast.extend(entry.unicast);
-                routes.receiving.extend(entry.receiving);
-            }
+            routes.add(listed.entries);
         }
         Ok(routes)
-    }
-
-    fn list_routes(
-        &self,
-        ip_version: IpVersion,
-        table: Option<u32>,
-    ) -> Result<Listed<RouteEntry>, LinkError> {
-        let mut request = RouteMessage::default();
-        request.header.address_family = address_family(ip_version);
-        request.attributes.extend(table.map(RouteAttribute::Table));
-
-        // An unfiltered dump also has the kernel's cache: an entry for each client with a smaller path MTU, and
-        // for each redirect. They look like routes of the same table, and any number of them can be provoked.
-        let dump = Dump::new("routes", Message::GetRoute(request))
-            .with_max_len(MAX_ROUTES_LEN)
-            .filtered();
-        self.list(&dump, |message| {
-            let Message::NewRoute(message) = message else {
-                return None;
-            };
-            Some(RouteEntry {
-                unicast: decode::route(&message),
-                receiving: decode::receiving_route(&message),
-            })
-        })
     }
 
     /// The policy rules of both IP versions.
@@ -239,9 +253,9 @@ impl Netlink {
         for ip_version in [IpVersion::V4, IpVersion::V6] {
             let mut request = RuleMessage::default();
             request.header.family = address_family(ip_version);
-            let dump = Dump::new("policy rules", Message::GetRule(request));
+            let dump = Dump::new("policy rules", &Message::GetRule(request));
 
-            for raw in self.list(&dump, RawRule::decode)?.entries {
+            for raw in self.list(&dump, decode::rule)?.entries {
                 rules.source_ports.extend(raw.source_ports);
                 if raw.is_ours {
                     rules.ours.extend(raw.rule);
@@ -255,7 +269,9 @@ impl Netlink {
 
     /// The permanent neighbours.
     pub(in crate::link) fn neighbours(&self) -> Result<Vec<RawNeighbour>, LinkError> {
-        self.list_neighbours(NeighbourMessage::default(), decode::neighbour)
+        self.list_neighbours(NeighbourMessage::default(), |body| {
+            Ok(decode::neighbour(body)?.filter(|entry| entry.state == NUD_PERMANENT))
+        })
     }
 
     /// The FDB entries of VXLAN devices and bridges, without those that they have learned.
@@ -269,87 +285,36 @@ impl Netlink {
     pub(in crate::link) fn list_neighbours<T>(
         &self,
         request: NeighbourMessage,
-        decode: impl Fn(&NeighbourMessage) -> Option<T>,
+        decode: impl FnMut(&[u8]) -> Result<Option<T>, Malformed>,
     ) -> Result<Vec<T>, LinkError> {
-        let dump = Dump::new("neighbours", Message::GetNeighbour(request));
-        let listed = self.list(&dump, |message| {
-            let Message::NewNeighbour(message) = message else {
-                return None;
-            };
-            decode(&message)
-        })?;
-        Ok(listed.entries)
+        let dump = Dump::new("neighbours", &Message::GetNeighbour(request));
+        Ok(self.list(&dump, decode)?.entries)
     }
 }
 
-pub(super) fn link(message: Message) -> Option<RawLink> {
-    let Message::NewLink(message) = message else {
-        return None;
-    };
-    decode::link(&message)
-}
-
-struct RawAddress {
-    index: u32,
-    address: IpNet,
-    is_tentative: bool,
-    is_autoconfigured: bool,
-    is_ours: bool,
-}
-
-impl RawAddress {
-    fn decode(message: Message) -> Option<Self> {
-        let Message::NewAddress(message) = message else {
-            return None;
-        };
-        let (index, address) = decode::address(&message)?;
-
-        let ours = AddressAttribute::Protocol(Ownership::PROTOCOL.into());
-        let flags = message.header.flags;
-        Some(Self {
-            index,
-            address,
-            is_tentative: flags.contains(AddressHeaderFlags::Tentative),
-            is_autoconfigured: address.addr().is_ipv6()
-                && !flags.contains(AddressHeaderFlags::Permanent),
-            is_ours: message.attributes.contains(&ours),
-        })
-    }
-}
-
-struct RouteEntry {
-    unicast: Option<RawRoute>,
-    receiving: Option<(u32, IpAddr)>,
-}
-
-struct RawRule {
-    /// `None` unless it selects a table.
-    rule: Option<Rule>,
-    source_ports: Option<RangeInclusive<u16>>,
-    is_ours: bool,
-}
-
-impl RawRule {
-    fn decode(message: Message) -> Option<Self> {
-        let Message::NewRule(message) = message else {
-            return None;
-        };
-
-        let mut source_ports = None;
-        for attribute in &message.attributes {
-            if let RuleAttribute::SourcePortRange(ports) = attribute {
-                source_ports = Some(ports.start..=ports.end);
-            }
+pub(in crate::link) fn route_dump(ip_version: IpVersion, filter: RouteFilter) -> Dump {
+    let mut request = RouteMessage::default();
+    request.header.address_family = address_family(ip_version);
+    match filter {
+        RouteFilter::All => {}
+        RouteFilter::Table(table) => request.attributes.push(RouteAttribute::Table(table)),
+        RouteFilter::OwnProtocol => {
+            request.header.protocol = RouteProtocol::from(Ownership::PROTOCOL);
         }
-
-        let ours = RuleAttribute::Protocol(Ownership::PROTOCOL.into());
-        Some(Self {
-            rule: decode::rule(&message),
-            source_ports,
-            is_ours: message.attributes.contains(&ours),
-        })
     }
+
+    // An unfiltered dump also has the kernel's cache: an entry for each client with a smaller path MTU, and
+    // for each redirect. They look like routes of the same table, and any number of them can be provoked.
+    Dump::new("routes", &Message::GetRoute(request))
+        .with_max_len(MAX_ROUTES_LEN)
+        .filtered()
 }
 
+pub(super) fn link(body: &[u8]) -> Result<Option<RawLink>, Malformed> {
+    decode::link(body).map(Some)
+}
+
+/// The protocol of the routes from router advertisements.
+const RTPROT_RA: u8 = 9;
 /// Less than for other lists, because routes are read often and we can do without most of them.
 const MAX_ROUTES_LEN: usize = 256 << 10;

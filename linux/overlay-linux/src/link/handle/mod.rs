@@ -8,12 +8,10 @@ use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use netlink_packet_core::{Emitable, NetlinkDeserializable, NetlinkHeader};
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_core::{Emitable, NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{LinkFlags, LinkMessage};
 use netlink_packet_route::route::{RouteAttribute, RouteProtocol};
-use netlink_packet_route::rule::RuleAttribute;
 use nix::errno::Errno;
 use nix::libc::NETLINK_ROUTE;
 
@@ -25,7 +23,7 @@ use super::encode;
 use super::error::LinkError;
 use super::name::LinkName;
 use super::route::{Route, Rule};
-use crate::netlink::{self, RequestError, Socket};
+use crate::netlink::{Malformed, RequestError, Socket};
 use crate::netns::{NetNs, visit};
 
 /// A handle to the links, addresses and routes of the network namespace in which it was opened,
@@ -156,7 +154,7 @@ impl Netlink {
     /// [`LinkError::Rejected`], such as `EPERM`, or `EOPNOTSUPP` for `lo`.
     pub fn delete_link(&self, name: &LinkName) -> Result<bool, LinkError> {
         match self.request(&RouteNetlinkMessage::DelLink(encode::named_link(name)), 0) {
-            Ok(_) => Ok(true),
+            Ok(()) => Ok(true),
             Err(RequestError::Rejected {
                 errno: Errno::ENODEV,
                 ..
@@ -170,22 +168,14 @@ impl Netlink {
     }
 
     /// Adds a rule that belongs to no [`Ownership`](super::Ownership), after those with the same
-    /// preference. With `skips_default_route`, it has `suppress_prefixlength 0`.
+    /// preference.
     ///
     /// # Errors
     ///
     /// Fails if the kernel rejects the rule.
-    pub fn add_unowned_rule(
-        &self,
-        rule: &Rule,
-        skips_default_route: bool,
-    ) -> Result<(), LinkError> {
-        let mut message = encode::rule(rule);
-        if skips_default_route {
-            message.attributes.push(RuleAttribute::SuppressPrefixLen(0));
-        }
-
-        self.request(&RouteNetlinkMessage::NewRule(message), NLM_F_CREATE)
+    pub fn add_unowned_rule(&self, rule: &Rule) -> Result<(), LinkError> {
+        let request = RouteNetlinkMessage::NewRule(encode::rule(rule));
+        self.request(&request, NLM_F_CREATE)
             .map_err(|cause| LinkError::new(format!("{rule}: add"), None, cause))?;
         Ok(())
     }
@@ -249,21 +239,8 @@ impl Netlink {
         self.find_index(encode::named_link(name))
     }
 
-    pub(super) fn find_index(&self, mut link: LinkMessage) -> Result<Option<u32>, RequestError> {
-        link.attributes.push(encode::WITHOUT_STATS);
-        let request = RouteNetlinkMessage::GetLink(link);
-
-        let mut index = None;
-        let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
-        match socket.request(request.message_type(), 0, &[&body(&request)?], |reply| {
-            index = decode::index_in_header(reply.body);
-        }) {
-            Err(RequestError::Rejected {
-                errno: Errno::ENODEV,
-                ..
-            }) => Ok(None),
-            outcome => outcome.map(|()| index),
-        }
+    pub(super) fn find_index(&self, link: LinkMessage) -> Result<Option<u32>, RequestError> {
+        self.find_link(link, |body| decode::index_in_header(body).ok_or(Malformed))
     }
 
     /// The id by which notifications name this handle as the cause of a change.
@@ -276,29 +253,27 @@ impl Netlink {
 
     /// Looks up a link by name.
     pub(super) fn link_by_name(&self, name: &LinkName) -> Result<Option<RawLink>, RequestError> {
-        self.find_link(encode::named_link(name))
+        self.find_link(encode::named_link(name), decode::link)
     }
 
     pub(super) fn link_by_index(&self, index: u32) -> Result<Option<RawLink>, LinkError> {
-        self.find_link(encode::indexed_link(index))
+        self.find_link(encode::indexed_link(index), decode::link)
             .map_err(|error| LinkError::new(format!("link {index}: read"), None, error))
     }
 
-    fn find_link(&self, link: LinkMessage) -> Result<Option<RawLink>, RequestError> {
-        let reply = match self.request(&RouteNetlinkMessage::GetLink(link), 0) {
+    fn find_link<T>(
+        &self,
+        mut link: LinkMessage,
+        decode: fn(&[u8]) -> Result<T, Malformed>,
+    ) -> Result<Option<T>, RequestError> {
+        link.attributes.push(encode::WITHOUT_STATS);
+        match self.query(&RouteNetlinkMessage::GetLink(link), decode) {
             Err(RequestError::Rejected {
                 errno: Errno::ENODEV,
                 ..
-            }) => return Ok(None),
-            reply => reply?,
-        };
-
-        let Some(RouteNetlinkMessage::NewLink(message)) = reply.first() else {
-            return Err(RequestError::Malformed);
-        };
-        decode::link(message)
-            .map(Some)
-            .ok_or(RequestError::Malformed)
+            }) => Ok(None),
+            reply => reply.map(Some),
+        }
     }
 
     /// Returns a handle to another namespace, cached until it is evicted or
@@ -339,18 +314,34 @@ impl Netlink {
         others.retain(|other| is_kept(other.netns.inode()));
     }
 
-    /// Sends a request. Returns the messages of the reply.
+    /// Sends a request for a change.
     pub(super) fn request(
         &self,
         message: &RouteNetlinkMessage,
         flags: u16,
-    ) -> Result<Vec<RouteNetlinkMessage>, RequestError> {
-        let mut replies = Vec::new();
+    ) -> Result<(), RequestError> {
         let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
-        socket.request(message.message_type(), flags, &[&body(message)?], |reply| {
-            replies.extend(parse(reply));
+        socket.request(
+            message.message_type(),
+            flags,
+            &[&body(message)?],
+            |_| Ok(()),
+        )
+    }
+
+    /// Asks for one object. If it does not exist, the kernel says so with an error.
+    pub(super) fn query<T>(
+        &self,
+        message: &RouteNetlinkMessage,
+        decode: fn(&[u8]) -> Result<T, Malformed>,
+    ) -> Result<T, RequestError> {
+        let mut object = None;
+        let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
+        socket.request(message.message_type(), 0, &[&body(message)?], |reply| {
+            object = Some(decode(reply.body)?);
+            Ok(())
         })?;
-        Ok(replies)
+        object.ok_or(RequestError::Malformed)
     }
 }
 
@@ -371,14 +362,6 @@ fn body(message: &RouteNetlinkMessage) -> io::Result<Vec<u8>> {
         .emit(&mut body)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
     Ok(body)
-}
-
-/// Returns `None` if the library cannot parse the message, so that one unknown message does not
-/// fail a dump.
-pub(super) fn parse(message: netlink::Message<'_>) -> Option<RouteNetlinkMessage> {
-    let mut header = NetlinkHeader::default();
-    header.message_type = message.kind;
-    RouteNetlinkMessage::deserialize(&header, message.body).ok()
 }
 
 const MAX_OPEN_OTHERS: usize = 4;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::nsid::NsIdMessage;
-use netlink_packet_route::route::RouteProtocol;
 
 use super::Netlink;
 use super::dump::Dump;
@@ -219,13 +218,12 @@ impl OtherNamespace {
             }
             table => table?,
         };
-        let routes = netlink.raw_routes(&BTreeSet::new())?;
+        let routes = netlink.routes_of_owner(BTreeSet::new())?;
         let unrouted = table.unrouted_addresses(&routes);
 
-        let protocol = RouteProtocol::from(Ownership::PROTOCOL);
         let routes = routes.incomplete.is_empty().then(|| {
             table.owned_routes(routes.unicast, |raw, _| {
-                raw.protocol == protocol && is_route_of_link(&raw.route)
+                raw.protocol == Ownership::PROTOCOL && is_route_of_link(&raw.route)
             })
         });
 
@@ -253,9 +251,12 @@ impl OtherNamespace {
     /// Reads the macvlans of a namespace that we know only by its nsid.
     fn read_macvlans(nsid: i32, ours: &Netlink) -> Result<Self, LinkError> {
         let request = Message::GetLink(encode::macvlans_in(nsid));
-        let dump = Dump::new("macvlans", request).of_other_namespace();
-        let listed = ours.list(&dump, lists::link);
-        let table = LinkTable::of(listed.map(|listed| listed.entries).unwrap_or_default());
+        let dump = Dump::new("macvlans", &request).of_other_namespace();
+        let table = match ours.list(&dump, lists::link) {
+            // The namespace is gone, or we have no privileges in it.
+            Err(LinkError::Rejected { .. }) => LinkTable::default(),
+            listed => LinkTable::of(listed?.entries),
+        };
 
         // Look this up afterwards, because the dump may be what assigns our namespace an nsid for
         // itself.
@@ -331,16 +332,14 @@ impl OtherNamespace {
 impl Netlink {
     /// The nsid by which this namespace refers to `netns`, which may be itself.
     pub(super) fn nsid(&self, netns: &NetNs) -> Result<Option<i32>, LinkError> {
-        let reply = self
-            .request(&Message::GetNsId(encode::nsid_request(netns)), 0)
-            .map_err(|error| LinkError::new("read the number of a namespace", None, error))?;
-        Ok(reply.into_iter().find_map(nsid))
+        self.query(&Message::GetNsId(encode::nsid_request(netns)), decode::nsid)
+            .map_err(|error| LinkError::new("read the number of a namespace", None, error))
     }
 
     /// All nsids assigned in this namespace.
     fn nsids(&self) -> Result<Vec<i32>, LinkError> {
-        let dump = Dump::new("namespaces", Message::GetNsId(NsIdMessage::default()));
-        let mut nsids = self.list(&dump, nsid)?.entries;
+        let dump = Dump::new("namespaces", &Message::GetNsId(NsIdMessage::default()));
+        let mut nsids = self.list(&dump, decode::nsid)?.entries;
 
         // Each costs a further dump, and a workload may create namespaces of its own.
         if self.is_limited {
@@ -353,14 +352,6 @@ impl Netlink {
 fn open(ours: &Netlink, netns: &NetNs) -> Result<Arc<Netlink>, LinkError> {
     ours.other(netns)
         .map_err(|error| LinkError::new(format!("open {netns:?}"), None, error))
-}
-
-fn nsid(message: Message) -> Option<i32> {
-    if let Message::NewNsId(message) = message {
-        decode::nsid(&message)
-    } else {
-        None
-    }
 }
 
 /// Whether a route can be one of [`NetnsLink::routes`].
