@@ -14,7 +14,7 @@ use crate::{
     DataPlaneFailure, FailedObject, NetNs, Report, WorkloadId,
     kernel::{
         links, namespace::CROWDED, other_networks::OtherNetworks, reply_sources::ReplySources,
-        workload_routes, workload_rules::WorkloadRules,
+        routing_mesh::delivery, workload_routes, workload_rules::WorkloadRules,
     },
     model::{
         gateway::GatewayBridge,
@@ -383,9 +383,12 @@ impl Namespaces {
             }
         }
 
-        applied
-            .reply_sources
-            .delete_outdated_flows(&earlier_sources, topology, namespace);
+        delivery::delete_outdated_flows(
+            topology,
+            namespace,
+            &earlier_sources,
+            &applied.reply_sources,
+        );
     }
 }
 

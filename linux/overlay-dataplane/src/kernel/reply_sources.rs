@@ -7,16 +7,9 @@
 use std::{cmp::Reverse, net::IpAddr};
 
 use ipnet::IpNet;
-use overlay_linux::{
-    conntrack::Conntrack,
-    link::{IpVersion, Netlink, Route, RouteQuery},
-};
+use overlay_linux::link::{IpVersion, Netlink, Route, RouteQuery};
 
-use crate::{
-    Protocol,
-    kernel::routing_mesh::delivery,
-    model::topology::{LocalNamespace, Topology},
-};
+use crate::model::topology::LocalNamespace;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct ReplySources {
@@ -53,39 +46,6 @@ impl ReplySources {
             .sort_by_key(|(clients, _)| (Reverse(clients.prefix_len()), *clients));
         sources.exceptions.dedup();
         sources
-    }
-
-    /// Deletes the UDP flows of published ports that are delivered to a source which only `earlier` had. A client
-    /// that keeps sending would otherwise stay with that address, and never get a reply again. The new rules must be
-    /// in place.
-    pub(crate) fn delete_outdated_flows(
-        &self,
-        earlier: &Self,
-        topology: &Topology,
-        namespace: &LocalNamespace,
-    ) {
-        let mut outdated = Vec::new();
-        for ip in namespace.ip_versions() {
-            let own = topology.source_addr(namespace, ip.version);
-            let before = earlier.of_default_route(ip.version).unwrap_or(own);
-            if self.of_default_route(ip.version).unwrap_or(own) != before {
-                outdated.push(before);
-            }
-        }
-        if outdated.is_empty() {
-            return;
-        }
-
-        let deleted = Conntrack::open_in(&namespace.netns).and_then(|table| {
-            table.delete_matching(|entry| {
-                entry.protocol == Protocol::Udp.number()
-                    && delivery::TABLES.contains(&entry.mark)
-                    && outdated.contains(&entry.reply.source)
-            })
-        });
-        if let Err(error) = deleted {
-            tracing::warn!(%error, "cannot delete the stale UDP flows of a workload");
-        }
     }
 
     /// `None` if there is no default route.

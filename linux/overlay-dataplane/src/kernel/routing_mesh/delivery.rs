@@ -15,6 +15,7 @@ use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
 use ipnet::IpNet;
 use overlay_core::seal::Seal;
 use overlay_linux::{
+    conntrack::Conntrack,
     link::{self, Desired, IpVersion, NeighbourKey, Route},
     nft::{
         BaseChain, Chain, ChainKind, Expression, Field, Hook, NatTarget, Rule, Statement, Table,
@@ -141,6 +142,38 @@ pub(crate) fn add_chain_for_host(
 
     let chain = Chain::base(BaseChain::nat(Hook::Prerouting, -90));
     table.chain("dnat", chain.rule(dnat_to(to_wildcard, source_addr)));
+}
+
+/// Deletes the UDP flows that are delivered to a source of replies which only `earlier` had. A client that keeps
+/// sending would otherwise stay with that address, and never get a reply again. The new rules must be in place.
+pub(crate) fn delete_outdated_flows(
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    earlier: &ReplySources,
+    current: &ReplySources,
+) {
+    let mut outdated = Vec::new();
+    for ip in namespace.ip_versions() {
+        let own = topology.source_addr(namespace, ip.version);
+        let before = earlier.of_default_route(ip.version).unwrap_or(own);
+        if current.of_default_route(ip.version).unwrap_or(own) != before {
+            outdated.push(before);
+        }
+    }
+    if outdated.is_empty() {
+        return;
+    }
+
+    let deleted = Conntrack::open_in(&namespace.netns).and_then(|table| {
+        table.delete_matching(|entry| {
+            entry.protocol == Protocol::Udp.number()
+                && TABLES.contains(&entry.mark)
+                && outdated.contains(&entry.reply.source)
+        })
+    });
+    if let Err(error) = deleted {
+        tracing::warn!(%error, "cannot delete the stale UDP flows of a workload");
+    }
 }
 
 /// DNAT rules that deliver to UDP servers bound to the wildcard address at the source of their replies.
