@@ -101,6 +101,15 @@ fn without_a_daemon_only_del_and_check_succeed() {
     assert_eq!(del.run(), Ok(Value::Null));
 }
 
+/// After a reboot, the engine gives a container a new namespace.
+#[test(namespaces)]
+fn check_fails_for_a_missing_interface_even_without_a_daemon() {
+    let check = offline("CHECK").key("prevResult", json!({}));
+    let missing = check.clone().variable("CNI_IFNAME", "missing0");
+    assert_code(missing.run(), 101, "no interface missing0");
+    assert_eq!(check.variable("CNI_IFNAME", "lo").run(), Ok(Value::Null));
+}
+
 #[test(programs("nsenter", "ip"))]
 fn results_have_the_format_of_their_version_and_extend_the_previous_one() {
     let cluster = start_swarm(1);

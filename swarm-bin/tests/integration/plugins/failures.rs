@@ -25,11 +25,6 @@ fn a_del_while_the_daemon_is_down_is_not_lost_and_check_raises_no_alarm() {
     }
     assert_eq!(host.notes(), 2);
 
-    // After a reboot, the engine gives a container a new namespace.
-    host.create_namespace("empty");
-    let rebooted = check.clone().variable("CNI_NETNS", &host.path("empty"));
-    assert_code(host.call(&rebooted), 101, "no interface eth0");
-
     // CHECK runs all the time while the daemon starts.
     thread::scope(|scope| {
         let start = scope.spawn(|| host.start_daemon());
