@@ -14,6 +14,7 @@ mod older_engines;
 mod open_connections;
 mod overlay_networks;
 mod restarts;
+mod specification;
 
 use std::rc::Rc;
 
