@@ -106,6 +106,30 @@ fn only_an_encrypted_routing_mesh_avoids_a_node_whose_daemon_is_away() {
     }
 }
 
+/// S754 of Docker's specification. Keys are part of the assignment, so only a damaged one can lack them.
+#[test(namespaces)]
+fn an_encrypted_network_without_its_key_takes_no_workload() {
+    for keys in [json!({}), json!({"1": "07".repeat(16)})] {
+        let swarm = Swarm::new();
+        let keyring = json!({"cipher": "aes-128-gcm", "active": 1, "keys": keys});
+        let secret = NetworkId::from_random([8; 16]);
+
+        let mut assignment = swarm.assignment();
+        let network = Arc::make_mut(&mut assignment.networks[1]);
+        network.id = secret;
+        network.keyring = serde_json::from_value(keyring).unwrap();
+        assignment.networks.sort_by_key(|network| network.id);
+        swarm.network.set_assignment(&Arc::new(assignment));
+
+        let netns = Arc::new(NetNs::create().unwrap());
+        let interface = overlay_dataplane::Interface::new(secret.as_str(), [10, 0, 0, 9].into());
+        let workload = overlay_dataplane::Workload::new(netns, [interface]);
+        let plane = &swarm.network.data_plane;
+        let result = plane.update(|state| state.set_workload("task", workload));
+        assert_eq!(result.is_ok(), keys != json!({}), "{result:?}");
+    }
+}
+
 #[test]
 fn a_starting_task_can_be_discoverable_by_its_host_name_and_its_short_id() {
     let swarm = Swarm::new();
