@@ -165,7 +165,7 @@ fn everything_on_a_host_reaches_its_published_ports_at_its_address() {
         ("the server", &server, "192.0.2.10"),
     ] {
         for port in [8080, 9000] {
-            println!("from {client} to {to}, port {port}");
+            eprintln!("from {client} to {to}, port {port}");
             expect("web", || tcp_server(from, ip(to), port));
             expect("web", || udp_server(from, ip(to), port));
         }

@@ -80,7 +80,7 @@ fn clients_reach_ports_of_the_mesh_and_of_a_host() {
         for prefix in ["192.0.2.", "fd99::"] {
             for (host, port) in [(11, 9000), (11, 8080), (10, 8080)] {
                 let to = ip(&format!("{prefix}{host}"));
-                println!("{kind:?}: {to}, port {port}");
+                eprintln!("{kind:?}: {to}, port {port}");
                 let answer = ask(&cluster.client, to, port);
                 assert_eq!(answer.unwrap(), format!("web {prefix}99"));
             }
