@@ -97,7 +97,7 @@ fn the_engine_counts_restarts(layer: &str) {
 
     // This one fails twice, as if it had to wait for its database.
     let program = "test $(wc -l < /shared/late) -gt 2 || exit 7; trap exit TERM; sleep 999 & wait";
-    run("late", "on-failure:2", program);
+    run("late", "on-failure:3", program);
     expect_state(&node, "late", "running 0 2");
 
     if layer == "docker" {

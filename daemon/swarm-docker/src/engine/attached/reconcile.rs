@@ -203,7 +203,7 @@ impl<H: Host> Run<'_, H> {
 fn with_request(
     mut record: Record,
     observed: &Observed,
-    mut request: Request,
+    request: Request,
 ) -> Result<Record, ApiError> {
     let Some(container) = &observed.container else {
         if request != Request::Create {
@@ -218,7 +218,7 @@ fn with_request(
 
     // As in Docker, connecting a stopped container again replaces its settings.
     let is_running = container.is_up();
-    match &mut request {
+    match &request {
         Request::ConnectOverlay(new)
             if is_running && record.endpoint(&new.network.name).is_some() =>
         {
@@ -238,14 +238,10 @@ fn with_request(
         }
 
         // Leaving a network cannot be refused, so it stays in force even if the first attempt fails.
-        Request::DisconnectOverlay(term) => {
-            let by_id = record
-                .endpoints
-                .iter()
-                .position(|endpoint| endpoint.network.id.as_str().starts_with(term.as_str()));
-            let position = record.endpoint(term).or(by_id);
-            let position = position.ok_or_else(|| not_connected(&container.id, term))?;
-            *term = record.endpoints.remove(position).network.name;
+        Request::DisconnectOverlay(network) => {
+            let position = record.endpoint(network);
+            let position = position.ok_or_else(|| not_connected(&container.id, network))?;
+            record.endpoints.remove(position);
         }
         Request::DisconnectEngineNetwork(network) if record.has_pause() => {
             let removed = record.engine_endpoints.remove(network);
