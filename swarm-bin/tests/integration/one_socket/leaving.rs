@@ -17,7 +17,7 @@ fn containers_with_a_bridge_keep_serving(layer: &str) {
     let run = "docker run -d --restart always --stop-timeout 0";
     worker.sh(&format!(
         "docker network create local
-         {run} --name both --network local --network app -p 8081:80 busybox {SERVER}
+         {run} --name both --network local --network app -p 8081:80 -p 81 busybox {SERVER}
          {run} --name bridge-first --network local -p 8082:80 busybox {SERVER}
          docker network connect app bridge-first
          {run} --name overlay-first --network app -p 8083:80 busybox {SERVER}
@@ -26,6 +26,7 @@ fn containers_with_a_bridge_keep_serving(layer: &str) {
     let interfaces = worker.sh("docker exec overlay-first ls /sys/class/net | grep -v ^eth");
     assert_eq!(interfaces, "lo", "a firewall rule for eth+ would miss one");
 
+    let automatic_port = worker.sh("docker port both 81");
     let starts = "docker inspect -f '{{.State.StartedAt}}' both bridge-first";
     let before = worker.sh(starts);
     worker.sh("docker swarm leave");
@@ -49,14 +50,22 @@ fn containers_with_a_bridge_keep_serving(layer: &str) {
         expect_serving(&manager, &worker, name, *port, "local");
     }
 
+    assert_eq!(worker.sh("docker port both 81"), automatic_port);
+
     // Podman 4 resolves no names without a plugin.
     if layer != "podman4" {
         worker.eventually("docker exec both wget -qO- bridge-first");
     }
 
+    worker.sh("docker network disconnect app bridge-first");
     worker.sh(&join);
     for (name, port) in &serving {
-        expect_serving(&manager, &worker, name, *port, "app local");
+        let networks = if *name == "bridge-first" {
+            "local"
+        } else {
+            "app local"
+        };
+        expect_serving(&manager, &worker, name, *port, networks);
     }
 
     // Another swarm's network is not theirs, although it has the same name.

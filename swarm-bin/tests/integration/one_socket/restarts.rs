@@ -113,6 +113,12 @@ fn the_engine_counts_restarts(layer: &str) {
     } else {
         node.sh("podman restart late");
         expect_state(&node, "late", "running 0 0");
+
+        run("looping", "always", "exit 7");
+        node.eventually("test $(wc -l < looping) -gt 2");
+        node.sh("docker stop looping; cp looping stopped");
+        node.consistently("cmp looping stopped");
+        node.sh("docker rm looping");
     }
 
     node.eventually("docker exec late ip -o address | grep 10.7.0.");

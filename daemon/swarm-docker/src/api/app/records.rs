@@ -51,6 +51,8 @@ pub(crate) enum Request {
     /// A restart in two steps, between which the pause container gets a new namespace.
     StopAndStart,
     Stop,
+    /// Repeats a stop that Podman has ignored because it arrived between two runs.
+    StopAgain,
     /// `docker attach`, which `docker run` sends first. Podman puts the container into its namespace for that.
     Console,
     #[serde(rename = "connect")]

@@ -118,7 +118,7 @@ pub(super) async fn attach(
     let mut shared = shared_options(record, namespace.clone(), details)?;
     shared.host_ports = select_ports(record, seen, ports).await?;
     if membership::is_outside(app) && record.endpoints.is_empty() {
-        engine_ports::give_up_ours(seen, is_in_use, &mut shared.host_ports)?;
+        engine_ports::give_up_ours(record, seen, is_in_use, &mut shared.host_ports).await?;
     }
     shared.namespace_dns_servers.clone_from(&engine_dns);
     shared.runtime_holds_ports =

@@ -203,6 +203,12 @@ async fn network_to_leave(
         return Ok(Target::OfEngine(term.to_owned()));
     }
 
+    for Endpoint { network, .. } in &record.former_endpoints {
+        if network.name == term || network.id.as_str() == term {
+            return Ok(Target::Overlay(network.clone()));
+        }
+    }
+
     let meaning = resolve(app, term, Purpose::Remove).await?;
     if let Some(name) = name_in_engine(app, &meaning) {
         return Ok(Target::OfEngine(name));

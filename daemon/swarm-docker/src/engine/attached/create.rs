@@ -155,6 +155,12 @@ async fn requested_networks(
         if !body.host_config.links.is_empty() && !has_engine_links {
             return Err(unsupported("--link", &network));
         }
+        if record.engine_endpoints.contains_key(&network.name) {
+            let name = &network.name;
+            return Err(ApiError::bad_request(format!(
+                "a container cannot be in two networks named {name}"
+            )));
+        }
         if body.network_disabled {
             return Err(unsupported("NetworkDisabled", &network));
         }

@@ -18,17 +18,23 @@ use crate::engine::kind::Labelled as _;
 /// are the engine's job, so that they do not depend on the swarm.
 pub(super) async fn for_new_pause(record: &Record, seen: &Snapshot) -> Result<PortMap, ApiError> {
     let settings = record.settings();
-    let requested = ports::requested(&settings, &seen.details);
+    let mut requested = ports::requested(&settings, &seen.details);
 
     // Podman needs the pause container first, when we do not know yet which ports the image exposes.
     let is_complete = seen.container.is_some() || !settings.host_config.publish_all_ports;
-    if !requested.is_empty()
-        && is_complete
-        && engine_networks::has_external_bridge(&seen.engine, record).await?
+    if requested.is_empty()
+        || !is_complete
+        || !engine_networks::has_external_bridge(&seen.engine, record).await?
     {
-        return Ok(requested);
+        return Ok(PortMap::new());
     }
-    Ok(PortMap::new())
+
+    // Docker would choose again whenever we restart the pause container or change its names. If another program
+    // takes such a port in the meantime, the pause container fails to start, and is replaced.
+    if !seen.engine.is_podman() {
+        ports::fix_automatic(&mut requested).await?;
+    }
+    Ok(requested)
 }
 
 /// Whether only a new pause container can bring back the published ports, because we have published them so far,
@@ -44,19 +50,22 @@ pub(super) async fn are_missing(app: &AppState, record: &Record, seen: &Snapshot
 
 /// Outside a swarm, we cannot publish the ports that the engine has not. That fails a start, whereas a program that
 /// is already running goes on without them.
-pub(super) fn give_up_ours(
+pub(super) async fn give_up_ours(
+    record: &Record,
     seen: &Snapshot,
     is_in_use: bool,
     ports: &mut Vec<HostPort>,
 ) -> Result<(), ApiError> {
-    if ports.is_empty() {
+    // Without such a bridge, Docker publishes no ports either.
+    if ports.is_empty() || !engine_networks::has_external_bridge(&seen.engine, record).await? {
+        ports.clear();
         return Ok(());
     }
 
     let remedy = if seen.engine.is_podman() {
         "create the container again"
     } else {
-        "restart the container in a bridge network"
+        "restart the container"
     };
     let text = format!(
         "the ports of this container were published by the swarm that this node has left; {remedy}"

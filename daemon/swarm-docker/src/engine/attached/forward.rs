@@ -59,7 +59,17 @@ pub(crate) async fn forward(
                 announce_stop(app, record, details).await?;
             }
             let response = engine.forward(http).await;
-            app.containers.look(&record.key).await;
+
+            let is_ignored = response
+                .as_ref()
+                .is_ok_and(|response| response.status() == StatusCode::NOT_MODIFIED);
+            if is_ignored && engine.is_podman() && record.has_pause() {
+                app.containers
+                    .request(&record.key, Request::StopAgain, None)
+                    .await?;
+            } else {
+                app.containers.look(&record.key).await;
+            }
             return response;
         }
         _ => return engine.forward(http).await,

@@ -137,6 +137,8 @@ pub(super) enum Action {
     Initialize,
     /// Send the client's own request to the engine.
     Forward,
+    /// Stop the container.
+    Stop,
     /// Start a container that is [blocked](Phase::Blocked), or that has been stopped for a restart.
     Resume,
     RemoveContainer,
@@ -240,6 +242,10 @@ impl Plan<'_> {
             }
             Request::StopAndStart => self.for_stop_and_start(container),
             Request::Stop => self.for_stop(container),
+            Request::StopAgain => match self.stop_again(container) {
+                Some(action) => Step::Perform(action),
+                None => self.for_stop(container),
+            },
             Request::ConnectOverlay(_) | Request::DisconnectOverlay(_) => {
                 commit_after(self.attach_running(container))
             }
@@ -319,7 +325,7 @@ impl Plan<'_> {
 
         if container.is_up() && self.pass.has_client {
             return match self.pass.outcome(&Action::Forward) {
-                Outcome::Done => Step::Wait,
+                Outcome::Done => self.stop_again(container).map_or(Step::Wait, Step::Perform),
                 Outcome::NotTried | Outcome::Refused | Outcome::Unknown => {
                     Step::Perform(Action::Forward)
                 }
@@ -351,6 +357,23 @@ impl Plan<'_> {
             return Step::KeepStopped(container.run.clone());
         }
         Step::Commit
+    }
+
+    /// Podman ignores a stop between two runs, which is where it finds a crash loop most of the time. Without the
+    /// pause container it cannot begin another run, so a second stop is final.
+    fn stop_again(&self, container: &Container) -> Option<Action> {
+        if !self.observed.is_podman {
+            return None;
+        }
+
+        let may_run = container.is_up() || container.phase == Phase::Blocked;
+        if may_run
+            && self.observed.pause == Pause::Running
+            && !self.pass.has_tried(&Action::StopPause)
+        {
+            return Some(Action::StopPause);
+        }
+        (container.is_up() && !self.pass.has_tried(&Action::Stop)).then_some(Action::Stop)
     }
 
     fn for_engine_connect(&self, network: &str, container: &Container) -> Step {

@@ -98,6 +98,21 @@ pub(super) async fn select(
     Ok(ports)
 }
 
+/// Replaces each request for any free host port with one that is free now.
+pub(super) async fn fix_automatic(requested: &mut PortMap) -> Result<(), ApiError> {
+    let mut taken = BTreeSet::new();
+    let bindings = parse(requested)?;
+    let entries = requested.values_mut().flatten().flatten();
+    for (binding, entry) in bindings.iter().zip(entries) {
+        if binding.host_ports == (0..=0) {
+            let port = select_host_port(binding, &taken).await?;
+            taken.insert((binding.protocol, port));
+            entry.host_port = port.to_string();
+        }
+    }
+    Ok(())
+}
+
 /// Wildcard bindings cover both IP versions, so `-p 0.0.0.0:80:80 -p [::]:80:80` collapses to one port.
 fn add(ports: &mut Vec<HostPort>, binding: &Binding, host_port: u16) {
     let mut port = HostPort::new(binding.protocol.into(), host_port, binding.target_port);

@@ -231,17 +231,23 @@ fn with_request(
                 connect it to its networks; run `docker restart` first";
             return Err(ApiError::new(StatusCode::CONFLICT, text));
         }
+        // A container lists its networks by name, so an overlay network of that name counts too.
         Request::ConnectEngineNetwork(network, _)
-            if is_running && is_in(&record, observed, network) =>
+            if (is_running && is_in(&record, observed, network))
+                || record.endpoint(network).is_some() =>
         {
             return Err(already_connected(&container.name, network));
         }
 
         // Leaving a network cannot be refused, so it stays in force even if the first attempt fails.
         Request::DisconnectOverlay(network) => {
-            let position = record.endpoint(network);
-            let position = position.ok_or_else(|| not_connected(&container.id, network))?;
-            record.endpoints.remove(position);
+            let lists = [&mut record.endpoints, &mut record.former_endpoints];
+            let removed = lists
+                .into_iter()
+                .flat_map(|list| list.extract_if(.., |endpoint| endpoint.network.name == *network));
+            if removed.count() == 0 {
+                return Err(not_connected(&container.id, network));
+            }
         }
         Request::DisconnectEngineNetwork(network) if record.has_pause() => {
             let removed = record.engine_endpoints.remove(network);
@@ -266,6 +272,7 @@ fn with_request(
         | Request::Restart
         | Request::StopAndStart
         | Request::Stop
+        | Request::StopAgain
         | Request::Console
         | Request::ConnectOverlay(_)
         | Request::ConnectEngineNetwork(..)

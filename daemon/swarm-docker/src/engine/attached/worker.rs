@@ -153,8 +153,7 @@ impl Worker {
         let Some(call) = self.call.take() else {
             // The only request without a client is a restart that the plan has asked for.
             assert_eq!(record.request, Some(Request::StopAndStart));
-            let stop = format!("/containers/{}/stop", record.container);
-            return seen.engine.call(Method::POST, &stop).await;
+            return stop(&seen.engine, &record.container).await;
         };
         let response = call.await?;
         if response.status() >= StatusCode::BAD_REQUEST {
@@ -284,6 +283,7 @@ impl Host for Worker {
                 self.unchanged = None;
                 self.forward(record, seen).await
             }
+            Action::Stop => stop(engine, id).await,
             Action::Resume => {
                 self.unchanged = None;
                 if is_stop_and_start {
@@ -303,6 +303,11 @@ impl Host for Worker {
         self.unchanged = None;
         self.app.containers.save(record).await
     }
+}
+
+async fn stop(engine: &Engine, id: &str) -> Result<(), ApiError> {
+    let path = format!("/containers/{id}/stop");
+    engine.call(Method::POST, &path).await
 }
 
 async fn resume(engine: &Engine, id: &str) -> Result<(), ApiError> {

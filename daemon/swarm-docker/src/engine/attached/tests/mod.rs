@@ -125,6 +125,23 @@ fn in_a_crash_loop_we_stop_and_start_a_container_of_podman() {
 }
 
 #[test]
+fn a_stop_that_podman_has_ignored_is_repeated() {
+    for (request, runs_afterwards) in [(Request::StopAgain, false), (Request::StopAndStart, true)] {
+        let (mut world, last) = prepare("create bridge, start", true, None);
+        operate(&mut world, last);
+        let namespace = world.model.number_of(Namespace::Own);
+
+        world.model.ignores_stop = true;
+        assert_eq!(world.pass(Some(request), true), Some(Ok(())));
+        world.settle().unwrap();
+
+        check_state(&world).unwrap();
+        assert_eq!(world.model.is_running(), runs_afterwards);
+        assert_ne!(world.model.number_of(Namespace::Own), namespace);
+    }
+}
+
+#[test]
 fn ports_that_were_ours_cost_one_restart_when_the_node_leaves() {
     let (mut world, last) = prepare("create bridge, start", false, None);
     operate(&mut world, last);

@@ -25,6 +25,8 @@ pub(super) struct Model {
     pub(super) lacks_disk: bool,
     /// The node has left the swarm since the pause container was created.
     pub(super) lacks_ports: bool,
+    /// A client's stop finds the container between two runs, where Podman ignores it.
+    pub(super) ignores_stop: bool,
     pub(super) runs: u32,
     /// Runs that have begun before their network was ready.
     pub(super) early_runs: u32,
@@ -253,6 +255,7 @@ impl Model {
                 self.program()?.namespace.get_or_insert(namespace);
             }
             Action::Forward => self.forward(record)?,
+            Action::Stop => self.change(Change::Stop),
             Action::Resume => self.start(record.request == Some(Request::StopAndStart))?,
             Action::RemoveContainer => self.container = None,
             Action::RemoveRecord => {}
@@ -268,6 +271,7 @@ impl Model {
             }
             Request::Start => self.start(false)?,
             Request::Restart => self.start(true)?,
+            Request::StopAndStart if self.ignores_stop => self.change(Change::Exit),
             Request::StopAndStart => self.change(Change::Stop),
             Request::Console => {
                 let namespace = self.number_of(Namespace::OfPause).ok_or_else(refused)?;
@@ -277,6 +281,7 @@ impl Model {
                 require(self.joined.remove(network).is_some())?
             }
             request @ (Request::Stop
+            | Request::StopAgain
             | Request::ConnectOverlay(_)
             | Request::DisconnectOverlay(_)
             | Request::ConnectEngineNetwork(..)) => panic!("{request:?} has nothing to forward"),
