@@ -26,7 +26,7 @@ use crate::{
         cluster_view::{ClusterView, DefaultView},
         echo::EchoRequest,
     },
-    kernel::{host, host_routes, tap::Pins, underlay},
+    kernel::{host, tap::Pins, underlay},
     log_context::LogContext,
     model::gateway::GatewayAddresses,
     pace::Pace,
@@ -124,7 +124,7 @@ impl DataPlane {
         }
 
         let gateway = host::gateway_network(config.gateway, &[])?;
-        let routes = host_routes::within(gateway.into()).map_err(io::Error::other)?;
+        let routes = host::routes::within(gateway.into()).map_err(io::Error::other)?;
         let mut state = State::new(
             config.host.clone(),
             NetNs::current()?,

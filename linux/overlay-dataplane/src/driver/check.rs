@@ -15,7 +15,7 @@ use crate::{
     DataPlaneFailure, Endpoint, Forwarding, Host, HostProfile, Interface, NetNs, Network, Protocol,
     PublishOn, PublishedPort, Service, State, UpdateError, Vni, Workload,
     driver::reconciler::Reconciler,
-    kernel::{host_routes::RouteCache, port_history::PortHistory, underlay},
+    kernel::{host::routes::RouteCache, port_history::PortHistory, underlay},
     model::{
         gateway::{GatewayAddresses, GatewayBridge},
         link_names::name,

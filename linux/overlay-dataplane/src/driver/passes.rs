@@ -10,7 +10,7 @@ use crate::{
     connections::Departures,
     health::path_mtu,
     kernel::{
-        host_routes::RouteCache,
+        host::routes::RouteCache,
         links,
         port_history::PortHistory,
         tap::{Pins, Routers},

@@ -14,7 +14,6 @@ pub(crate) mod firewalld;
 mod gro_port_rules;
 pub mod host;
 pub(crate) mod host_access;
-pub(crate) mod host_routes;
 pub(crate) mod host_rules;
 pub(crate) mod ip_forwarding;
 pub(crate) mod link_indexes;

@@ -18,8 +18,8 @@ use overlay_linux::{
 
 use crate::{
     kernel::{
+        host::routes::{HostRoutes, RouteCache},
         host::{external_interfaces, is_external, is_own_link},
-        host_routes::{HostRoutes, RouteCache},
         netlink,
         routing_mesh::can_rewrite_packets,
         steering,

@@ -61,5 +61,5 @@ pub use overlay_core::MacAddr;
 pub(crate) use own_changes::OwnChanges;
 pub use ownership::Ownership;
 pub use plan::plan;
-pub use query::{RouteEntry, RouteList};
-pub use route::{IpVersion, Mark, NextHop, Route, Rule};
+pub use query::RouteList;
+pub use route::{IpVersion, Mark, NextHop, Route, RouteEntry, Rule};

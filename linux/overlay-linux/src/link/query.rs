@@ -7,7 +7,7 @@ use super::handle::lists::{LinkTable, RouteFilter, route_dump};
 use super::interface::Interface;
 use super::name::LinkName;
 use super::ownership::Ownership;
-use super::route::{IpVersion, NextHop, Route, Rule};
+use super::route::{IpVersion, Route, RouteEntry, Rule};
 
 /// The result of [`Netlink::routes_including`].
 #[derive(Clone, Debug)]
@@ -16,17 +16,6 @@ pub struct RouteList {
     pub routes: Vec<Route>,
     /// Whether these are all of the namespace's routes.
     pub is_complete: bool,
-}
-
-/// A route as [`Netlink::for_each_route`] shows it.
-#[derive(Clone, Copy, Debug)]
-pub struct RouteEntry<'a> {
-    /// The route without its device. Its `via` and `onlink` do not count.
-    pub route: &'a Route,
-    /// Of several routes to a destination, the one with the lowest metric is used.
-    pub metric: u32,
-    /// Its next hops, also if it has them from a next-hop object.
-    pub next_hops: &'a [NextHop],
 }
 
 impl Netlink {

@@ -82,6 +82,17 @@ pub(super) fn all_addresses(ip_version: IpVersion) -> IpNet {
     }
 }
 
+/// A route as [`Netlink::for_each_route`](super::Netlink::for_each_route) shows it.
+#[derive(Clone, Copy, Debug)]
+pub struct RouteEntry<'a> {
+    /// The route without its device. Its `via` and `onlink` do not count.
+    pub route: &'a Route,
+    /// Of several routes to a destination, the one with the lowest metric is used.
+    pub metric: u32,
+    /// Its next hops, also if it has them from a next-hop object.
+    pub next_hops: &'a [NextHop],
+}
+
 impl Route {
     /// The number of the main table.
     pub const MAIN: u32 = 254;

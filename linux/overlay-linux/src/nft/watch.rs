@@ -13,13 +13,12 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
 use super::batch::{Action, Op};
-use super::lists::table_of;
 use super::observed::Observed;
-use super::ruleset::TableKey;
+use super::ruleset::{Family, TableKey};
 use super::uapi::*;
 use super::user_data::is_owned_by;
 use crate::netlink::subscription::{LARGE_BUFFER_LEN, MAX_DRAINED, NFNLGRP_NFTABLES, subscribe};
-use crate::netlink::{Malformed, Message, find, find_u32, messages};
+use crate::netlink::{Malformed, Message, find, find_str, find_u32, messages};
 use crate::socket_option::set_receive_buffer;
 
 /// What other programs have changed in their own tables.
@@ -179,6 +178,13 @@ impl Watch {
         self.are_touched |= !self.are_protected;
         self.foreign = ForeignChanges::UNKNOWN;
     }
+}
+
+/// The table that a message is about. All kinds of objects name it in attribute 1. `None` for a family that
+/// does not concern us, such as `arp`.
+pub(super) fn table_of(family: u8, attributes: &[u8]) -> Result<Option<TableKey>, Malformed> {
+    let name = find_str(attributes, NFTA_TABLE_NAME).ok_or(Malformed)?;
+    Ok(Family::from_number(family).map(|family| TableKey { family, name }))
 }
 
 /// The kernel packs notifications into datagrams of at most 8 KiB.

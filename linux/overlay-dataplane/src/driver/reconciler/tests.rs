@@ -15,7 +15,7 @@ use overlay_linux::link::{Change, NeighbourKey, Netlink, Op, Route};
 use test_harness::wait_until;
 
 use super::*;
-use crate::kernel::{host_routes::RouteCache, underlay::KernelFeatures};
+use crate::kernel::{host::routes::RouteCache, underlay::KernelFeatures};
 use crate::{
     Endpoint, Host, Interface, Phase, State, Workload,
     driver::check::{create_netns, create_uplink, example_interfaces, example_state, host_addr},

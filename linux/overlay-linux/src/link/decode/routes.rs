@@ -6,8 +6,7 @@ use nix::libc::{RTN_LOCAL, RTN_UNICAST};
 
 use super::uapi::*;
 use super::{ip_version, network};
-use crate::link::query::RouteEntry;
-use crate::link::route::{NextHop, Route, all_addresses};
+use crate::link::route::{NextHop, Route, RouteEntry, all_addresses};
 use crate::netlink::{Fields, Malformed, exactly, ip_addr};
 
 /// A route of any type, with the indexes of its links.

@@ -1,5 +1,7 @@
 //! The handle: reads and changes the tables of one network namespace.
 
+pub(crate) mod lists;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
@@ -7,9 +9,9 @@ use netlink_packet_core::NLM_F_ACK;
 use nix::errno::Errno;
 use nix::libc::{MSG_DONTWAIT, NETLINK_NETFILTER};
 
+use self::lists::Kind;
 use super::batch::{Action, Batch, Op};
 use super::error::NftError;
-use super::lists::Kind;
 use super::messages::Request;
 use super::observed::Observed;
 use super::plan::{plan, plan_table_update, plan_update};

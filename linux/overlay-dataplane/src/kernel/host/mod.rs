@@ -1,5 +1,7 @@
 //! Read-only queries about the calling thread's network namespace, for use by control planes.
 
+pub(crate) mod routes;
+
 use std::{
     collections::BTreeSet,
     io,
@@ -14,7 +16,7 @@ pub use crate::kernel::routing_mesh::uplinks::uplink_mark;
 pub use crate::model::link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE};
 use crate::{
     dns,
-    kernel::{host_routes::NetworkSurvey, netlink},
+    kernel::{host::routes::NetworkSurvey, netlink},
     model::gateway::GatewayBridge,
 };
 

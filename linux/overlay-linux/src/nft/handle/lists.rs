@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-use super::error::NftError;
-use super::handle::{Nft, SUBSYSTEM};
-use super::ruleset::{Family, TableKey};
-use super::uapi::*;
-use crate::netlink::{Attributes, Malformed, RequestError, find_str, find_u64, netfilter_header};
+use super::{Nft, SUBSYSTEM};
+use crate::netlink::{Attributes, Malformed, RequestError, find_u64, netfilter_header};
+use crate::nft::error::NftError;
+use crate::nft::ruleset::TableKey;
+use crate::nft::uapi::*;
+use crate::nft::watch::table_of;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Kind {
@@ -144,13 +145,6 @@ impl Nft {
                 each(family, attributes)
             })
     }
-}
-
-/// The table that a message is about. All kinds of objects name it in attribute 1. `None` for a family that
-/// does not concern us, such as `arp`.
-pub(super) fn table_of(family: u8, attributes: &[u8]) -> Result<Option<TableKey>, Malformed> {
-    let name = find_str(attributes, NFTA_TABLE_NAME).ok_or(Malformed)?;
-    Ok(Family::from_number(family).map(|family| TableKey { family, name }))
 }
 
 fn ids(objects: &[Object]) -> impl Iterator<Item = (&TableKey, u64)> {
