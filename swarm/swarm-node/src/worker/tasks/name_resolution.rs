@@ -149,6 +149,20 @@ mod tests {
         assert_eq!(launch.hosts, ["172.17.0.1\ta b", "10.0.0.1 c"]);
     }
 
+    /// Row D71 of Docker's specification. The defaults have the host's options unless the engine sets its own.
+    #[test]
+    fn an_inherited_ndots_is_kept() {
+        let mut defaults = NameDefaults::default();
+        defaults.search = vec![".".to_owned()];
+        defaults.options = vec!["ndots:3".to_owned()];
+
+        let launch = with_defaults(LaunchSpec::default(), defaults).unwrap();
+        assert_eq!(
+            launch.resolv_conf,
+            "nameserver 127.0.0.11\noptions ndots:3\n"
+        );
+    }
+
     #[test]
     fn in_the_network_host_the_settings_replace_those_of_the_host() {
         let expected = "sortlist 10.0.0.0\nnameserver 10.0.0.53\nsearch own.test\noptions rotate\n";
