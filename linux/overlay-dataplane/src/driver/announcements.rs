@@ -83,7 +83,7 @@ impl dns::Driver for Shared {
 }
 
 impl Shared {
-    /// Asks for a pass. The future ends when the kernel has the present description.
+    /// Asks for a pass. The future ends when the kernel has the current description.
     fn next_pass(&self) -> BoxFuture<'static, ()> {
         let (reply, applied) = oneshot::channel();
         if let Some(requests) = self.requests.upgrade() {

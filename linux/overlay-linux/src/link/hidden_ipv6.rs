@@ -18,7 +18,7 @@ use super::name::LinkName;
 use crate::netlink::Malformed;
 
 impl Netlink {
-    /// Hides the present IPv6 addresses of a link from glibc's `getaddrinfo`, or shows them again. Their connections
+    /// Hides the current IPv6 addresses of a link from glibc's `getaddrinfo`, or shows them again. Their connections
     /// are not disturbed. Returns the number of changes.
     ///
     /// # Errors

@@ -89,7 +89,7 @@ pub struct RouteEntry<'a> {
     pub route: &'a Route,
     /// Of several routes to a destination, the one with the lowest metric is used.
     pub metric: u32,
-    /// Its next hops, also if it has them from a next-hop object.
+    /// Its next hops, even if they come from a next-hop object.
     pub next_hops: &'a [NextHop],
 }
 

@@ -75,7 +75,7 @@ impl Watch {
         })
     }
 
-    /// Call this before our tables are read, with the present generation.
+    /// Call this before our tables are read, with the current generation.
     pub(super) fn start_reading(&mut self, owner: &str, generation: u32) {
         self.generation = Some(generation);
         self.drain(owner);

@@ -42,7 +42,7 @@ pub(super) async fn follow(
     Ok(())
 }
 
-/// Keeps the former networks that the present swarm has. They are looked up by ID, because another swarm's network
+/// Keeps the former networks that the current swarm has. They are looked up by ID, because another swarm's network
 /// of the same name is a different one.
 async fn reconnect(app: &AppState, record: &mut Record) -> Result<(), ApiError> {
     for endpoint in std::mem::take(&mut record.former_endpoints) {

@@ -104,7 +104,7 @@ impl HostRoutes {
 }
 
 impl RouteCache {
-    /// The present interfaces and routes. `netlink` must be in the calling thread's namespace.
+    /// The current interfaces and routes. `netlink` must be in the calling thread's namespace.
     pub(crate) fn read(
         &mut self,
         netlink: &Netlink,
