@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use swarm_node::diagnosis::{Diagnosis, LinkState, NodeDiagnosis};
+use swarm_node::diagnosis::{Diagnosis, Link, LinkState, NodeDiagnosis};
 use swarm_node::unstable::diagnosis::LocalReport;
 use swarm_node::{Cause, Finding, Severity};
 use swarm_state::election::election_and;
@@ -311,10 +311,7 @@ impl fmt::Display for SwarmCheck {
             .iter()
             .flat_map(|node| &node.report)
             .flat_map(|report| &report.links)
-            .any(|link| {
-                matches!(link.state, LinkState::Silent | LinkState::ReceiveOnly)
-                    || link.passes_traffic == Some(false)
-            });
+            .any(Link::has_lost_probes);
 
         f.write_str(if !self.is_healthy() {
             "\nThe swarm needs attention."

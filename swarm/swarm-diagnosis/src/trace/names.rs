@@ -78,6 +78,9 @@ pub(crate) fn judge(
 
     let configured = match name {
         Some(name) if visible.is_some() => name.describe(host),
+        Some(name) if name.network.is_none() => {
+            format!("{}, so it has no name in DNS", name.describe(host))
+        }
         Some(name) => format!(
             "{}, but {}",
             name.describe(host),

@@ -164,6 +164,14 @@ impl NodeDiagnosis {
 }
 
 impl Link {
+    /// Whether its latest probes or test packets were lost. That becomes a finding only if it lasts.
+    #[cfg(feature = "unstable")]
+    #[must_use]
+    pub fn has_lost_probes(&self) -> bool {
+        matches!(self.state, LinkState::Silent | LinkState::ReceiveOnly)
+            || self.passes_traffic == Some(false)
+    }
+
     fn of(link: &LinkReport) -> Self {
         Self {
             peer: Id(link.peer.into()),

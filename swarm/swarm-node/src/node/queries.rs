@@ -34,6 +34,14 @@ impl RawNode {
         }
     }
 
+    /// Whether this node has an open session with the leader.
+    #[cfg(feature = "unstable")]
+    #[must_use]
+    pub fn has_session(&self) -> bool {
+        self.active()
+            .is_some_and(|node| node.worker.leader().has_session())
+    }
+
     /// Host name, platform and resources, as in `docker node inspect`.
     #[must_use]
     pub fn description(&self) -> NodeDescription {

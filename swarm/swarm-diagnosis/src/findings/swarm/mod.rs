@@ -15,7 +15,8 @@ use swarm_state::{NodeId, State, Timestamp};
 use super::{Cause, Finding};
 use crate::wording::wording;
 
-pub use nodes::{nodes_with_findings, silent_nodes};
+pub use nodes::{absence_severity, nodes_with_findings, silent_nodes};
+pub use services::is_in_restart_loop;
 
 /// Checks the cluster state. `running` lists the nodes that gossip considers alive. `public_key` extracts
 /// the key of a PEM certificate, in the form in which nodes report their issuer.

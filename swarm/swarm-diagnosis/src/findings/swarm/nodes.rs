@@ -10,7 +10,7 @@ use swarm_state::{
 };
 
 use crate::{
-    findings::{Cause, Finding, leader_contact::held_node},
+    findings::{Cause, Finding, Severity, leader_contact::held_node},
     wording::wording,
 };
 
@@ -29,7 +29,7 @@ pub(super) fn examine(state: &State, running: &BTreeSet<NodeId>) -> Vec<Finding>
     for node in state
         .nodes()
         .values()
-        .filter(|node| is_down(node) && node.status.hold.is_none())
+        .filter(|node| absence_severity(node).is_some())
     {
         groups.entry(absence(node, running)).or_default().push(node);
     }
@@ -47,6 +47,19 @@ pub(super) fn examine(state: &State, running: &BTreeSet<NodeId>) -> Vec<Finding>
     }
     findings.extend(quorum_at_risk(state));
     findings
+}
+
+/// Returns the severity of the [`Cause::NodeDown`] finding that covers this node, if there is one.
+pub fn absence_severity(node: &Node) -> Option<Severity> {
+    if !is_down(node) || node.status.hold.is_some() {
+        return None;
+    }
+
+    if node.status.has_left || node.spec.availability == Availability::Drain {
+        Some(Severity::Note)
+    } else {
+        Some(Severity::Problem)
+    }
 }
 
 /// Reports the nodes that did not respond to a diagnosis even though they are not marked as down.
@@ -91,7 +104,7 @@ fn is_down(node: &Node) -> bool {
 }
 
 fn absence(node: &Node, running: &BTreeSet<NodeId>) -> Absence {
-    if node.status.has_left || node.spec.availability == Availability::Drain {
+    if absence_severity(node) == Some(Severity::Note) {
         Absence::Intended
     } else if running.contains(&node.id) {
         Absence::CutOff

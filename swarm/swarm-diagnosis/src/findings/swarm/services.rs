@@ -42,6 +42,11 @@ pub(super) fn examine(state: &State, now: Timestamp) -> Vec<Finding> {
     findings
 }
 
+/// Whether the replica with these tasks keeps exiting, even if it is running at the moment. `now` is the state's time.
+pub fn is_in_restart_loop(state: &State, tasks: &[&Task], now: Timestamp) -> bool {
+    restart_loop(state, tasks, now, |task| !task.was_failed_by_node()).is_some()
+}
+
 fn missing_replicas(state: &State, service: &Service, now: Timestamp) -> Option<Finding> {
     if matches!(
         service.spec.mode,
