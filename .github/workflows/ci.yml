@@ -14,6 +14,9 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: rustup toolchain install
       # Ubuntu forbids user namespaces by default, and the tests need them.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0

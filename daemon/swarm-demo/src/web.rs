@@ -45,6 +45,15 @@ struct Demo {
     selected: AtomicUsize,
 }
 
+/// How much an overview says about the swarm, in ascending order.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Rank {
+    OutsideOfSwarm,
+    Worker,
+    ManagerWithoutLeader,
+    Current,
+}
+
 impl WebPort {
     /// Binds the default port, falling back to any free one. Call this before entering another network namespace.
     pub(crate) fn bind() -> io::Result<Self> {
@@ -90,7 +99,7 @@ async fn control(State(demo): State<Arc<Demo>>, Json(request): Json<Request>) ->
     }
 }
 
-/// Returns a manager's overview, falling back to any running node's.
+/// Returns the overview of the running node that knows most about the swarm.
 async fn overview(State(demo): State<Arc<Demo>>, uri: Uri) -> Response {
     // Start with the daemon that responded last time, so that the page does not jump between nodes.
     let first = demo.selected.load(Ordering::Relaxed);
@@ -102,20 +111,16 @@ async fn overview(State(demo): State<Arc<Demo>>, uri: Uri) -> Response {
             continue;
         };
 
-        // An empty response means "unchanged", which only a manager can say.
-        let is_manager = overview.is_null()
-            || overview
-                .get("membership")
-                .is_some_and(|role| role == "manager");
-        if is_manager || best.is_none() {
-            best = Some((index, overview));
+        let rank = Rank::of(&overview);
+        if best.as_ref().is_none_or(|(best, _, _)| rank > *best) {
+            best = Some((rank, index, overview));
         }
-        if is_manager {
+        if rank == Rank::Current {
             break;
         }
     }
 
-    let Some((index, overview)) = best else {
+    let Some((_, index, overview)) = best else {
         return refusal(StatusCode::BAD_GATEWAY, NO_DAEMON);
     };
     demo.selected.store(index, Ordering::Relaxed);
@@ -137,6 +142,23 @@ async fn forward_post(
     match demo.selected_daemon() {
         Some(daemon) => respond(daemon.post(&path(&uri), &body).await),
         None => refusal(StatusCode::BAD_GATEWAY, NO_DAEMON),
+    }
+}
+
+impl Rank {
+    fn of(overview: &Value) -> Self {
+        // An empty response means "unchanged", which only a manager with a leader can say.
+        if overview.is_null() {
+            return Self::Current;
+        }
+
+        let has_leader = overview.get("has_leader") == Some(&Value::Bool(true));
+        match overview.get("membership").and_then(Value::as_str) {
+            Some("manager") if has_leader => Self::Current,
+            Some("manager") => Self::ManagerWithoutLeader,
+            Some("worker") => Self::Worker,
+            _ => Self::OutsideOfSwarm,
+        }
     }
 }
 

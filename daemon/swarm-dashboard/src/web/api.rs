@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{DefaultBodyLimit, Path, Query, State};
-use axum::http::{StatusCode, header};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -19,7 +19,7 @@ use tokio::sync::Mutex;
 use super::diagnosis::SharedDiagnosis;
 use super::error::ApiError;
 use super::logs::{self, RecentLogs};
-use super::overview::{self, Overview};
+use super::overview::Overview;
 use super::workloads::{self, Workload};
 
 /// Returns a router for the JSON API used by the [`page`](super::page()).
@@ -63,18 +63,15 @@ struct Params {
 
 /// Returns the overview, or 204 if the client's `known` version is current. Polled every second.
 async fn overview(State(api): State<ApiState>, Query(params): Query<Params>) -> Response {
-    // Read the version before the state. A concurrent change then causes an extra refresh instead
-    // of a missed one.
-    let version = overview::version(&api.node);
-    if version.as_deref() == Some(params.known.as_str()) {
+    let overview = Overview::new(&api.node).await;
+    if overview.version.as_deref() == Some(params.known.as_str()) {
         return StatusCode::NO_CONTENT.into_response();
     }
-    Json(Overview::new(&api.node, version)).into_response()
+    Json(overview).into_response()
 }
 
-async fn diagnosis(State(api): State<ApiState>) -> impl IntoResponse {
-    let json = api.diagnosis.json(&api.node).await;
-    ([(header::CONTENT_TYPE, "application/json")], json)
+async fn diagnosis(State(api): State<ApiState>) -> Response {
+    api.diagnosis.response(&api.node).await
 }
 
 async fn map(State(api): State<ApiState>) -> Result<Json<ConnectionMap>, ApiError> {

@@ -20,19 +20,35 @@ pub(super) async fn require_token(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    if !presented_token(&request).is_some_and(|presented| token.matches(presented)) {
+    if !has_token(&request, &token) {
         return Err(ApiError::new(StatusCode::UNAUTHORIZED, NEEDS_TOKEN));
     }
     Ok(next.run(request).await)
+}
+
+/// Sets the status of the HTML document to 401 if the token is wrong. The document holds no data, and is sent
+/// anyway so that the page can explain the refusals of the API.
+pub(super) async fn report_wrong_token(
+    State(token): State<Token>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let is_authorized = has_token(&request, &token);
+    let mut response = next.run(request).await;
+    if !is_authorized {
+        *response.status_mut() = StatusCode::UNAUTHORIZED;
+    }
+    response
 }
 
 /// Blocks DNS rebinding attacks, in which another site points its own name at the loopback address.
 pub(super) async fn require_loopback_host(
     request: Request,
     next: Next,
-) -> Result<Response, ApiError> {
+) -> Result<Response, (StatusCode, &'static str)> {
+    // Plain text, because it is a person who reads this in place of the page.
     if !names_loopback(request.headers()) {
-        return Err(ApiError::new(
+        return Err((
             StatusCode::FORBIDDEN,
             "the host in the URL must be localhost or a loopback address; from another computer, use `ssh -L`",
         ));
@@ -71,6 +87,10 @@ pub fn names_loopback(headers: &HeaderMap) -> bool {
     }
 }
 
+fn has_token(request: &Request, token: &Token) -> bool {
+    presented_token(request).is_some_and(|presented| token.matches(presented))
+}
+
 /// Extracts the token from the `Authorization` header, falling back to the query string.
 fn presented_token(request: &Request) -> Option<&str> {
     if let Some(value) = request.headers().get(header::AUTHORIZATION) {
@@ -84,7 +104,7 @@ fn presented_token(request: &Request) -> Option<&str> {
         .find_map(|parameter| parameter.strip_prefix("token="))
 }
 
-const NEEDS_TOKEN: &str = "the token is missing or wrong: open /?token=TOKEN. \
+const NEEDS_TOKEN: &str = "the token is missing or wrong: open `/?token=TOKEN`. \
     `swarm-bin demo --keep` prints the whole URL; at each start, a daemon writes a new token to the file web-token of its data directory";
 
 /// Allows same-origin resources only, and uses Trusted Types to stop strings from being interpreted

@@ -13,6 +13,8 @@ use swarm_state::object::Task;
 use swarm_state::{ServiceId, State};
 use tokio::time::timeout;
 
+use super::terminal::plain_text;
+
 #[derive(Debug, Default, Serialize)]
 pub(super) struct RecentLogs {
     /// Log lines, oldest first.
@@ -91,7 +93,7 @@ impl Line {
             task: line.task,
             at: line.at_ns / 1_000_000,
             is_stderr: line.stream == Stream::Stderr,
-            text: String::from_utf8_lossy(bytes).trim_end().to_owned(),
+            text: plain_text(&String::from_utf8_lossy(bytes)),
         }
     }
 }

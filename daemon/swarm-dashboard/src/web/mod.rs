@@ -2,18 +2,20 @@
 //!
 //! ```text
 //!   browser ──▶ Host check ──┬─ /assets/… ─────────▶ CSS and ES modules, from the binary
-//!                            └─ token ─┬─ / ───────▶ the HTML document
-//!                                      └─ /api/… ──▶ api(node): reads, and changes nothing
+//!                            ├─ / ─────────────────▶ the HTML document
+//!                            └─ token ─── /api/… ──▶ api(node): reads, and changes nothing
 //! ```
 
 mod api;
 mod assets;
 mod diagnosis;
 mod error;
+mod findings;
 mod guard;
 mod logs;
 mod overview;
 mod page;
+mod terminal;
 mod token;
 mod workloads;
 

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use serde::Serialize;
 use swarm_node::{
@@ -14,7 +15,9 @@ use swarm_node::{
 use swarm_state::object::{self, Network, Service, UpdateStatus};
 use swarm_state::spec::{Availability, NodeState, PortConfig};
 use swarm_state::{NetworkId, NodeId, ServiceId, State, SubnetUsage};
+use tokio::time::timeout;
 
+use super::findings::{self, FindingView};
 use super::workloads::{self, Workload};
 use crate::clock;
 
@@ -24,8 +27,13 @@ pub(super) struct Overview {
     node: String,
     /// The node's role, or its state if it is not an active member.
     membership: &'static str,
-    /// `version` and `swarm` are only set on managers.
-    version: Option<String>,
+    /// On a manager, whether a quorum has just confirmed that `swarm` is current. On a worker, whether it has a
+    /// session with the leader.
+    has_leader: bool,
+    /// A fingerprint, used like an HTTP entity tag. Only a confirmed `swarm` has one, so "unchanged" also
+    /// means "current".
+    pub(super) version: Option<String>,
+    /// Only set on managers.
     swarm: Option<Swarm>,
 }
 
@@ -35,6 +43,10 @@ struct Swarm {
     networks: Vec<NetworkSummary>,
     services: Vec<ServiceSummary>,
     workloads: Vec<Workload>,
+    findings: Vec<FindingView>,
+    /// When a node, service or task last changed, in Unix milliseconds. This is all that a page knows about the
+    /// age of a state that was never confirmed to it.
+    changed_at: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -80,28 +92,24 @@ struct Port {
     mode: &'static str,
 }
 
-/// Returns a cheap fingerprint of the overview, used like an HTTP entity tag. Returns `None` unless
-/// the node is a manager.
-pub(super) fn version(node: &Node) -> Option<String> {
-    let mut hasher = DefaultHasher::new();
-    node.raw().read(State::index).ok()?.hash(&mut hasher);
-
-    let status = node.raw().local_status();
-    (status.cluster_id, status.node_id).hash(&mut hasher);
-    for (id, health) in node.raw().managers() {
-        (id, health.leader, health.reachable).hash(&mut hasher);
-    }
-
-    Some(format!("{:x}", hasher.finish()))
-}
-
 impl Overview {
     /// Builds the overview from local state, so that the dashboard keeps working when quorum is
     /// lost.
-    pub(super) fn new(node: &Node, version: Option<String>) -> Self {
-        let managers = node.raw().managers();
-        let swarm = node.raw().read(|state| Swarm::new(state, &managers)).ok();
+    pub(super) async fn new(node: &Node) -> Self {
+        let is_confirmed = confirm_state(node).await;
 
+        let managers = node.raw().managers();
+        let findings = findings::of_cluster(node);
+        let swarm = node
+            .raw()
+            .read(|state| Swarm::new(state, &managers, findings))
+            .ok();
+
+        let (has_leader, version) = match &swarm {
+            Some(swarm) if is_confirmed => (true, swarm.fingerprint(node.hostname())),
+            Some(_) => (false, None),
+            None => (node.raw().has_session(), None),
+        };
         let membership = match node.raw().local_status().state {
             LocalState::Active if swarm.is_some() => "manager",
             LocalState::Active => "worker",
@@ -113,14 +121,33 @@ impl Overview {
         Self {
             node: node.hostname().to_owned(),
             membership,
+            has_leader,
             version,
             swarm,
         }
     }
 }
 
+/// Returns whether this node is a manager that has applied everything that the swarm has committed.
+///
+/// Knowing of a leader is not enough: a leader that has lost its quorum, or a follower that is cut off or
+/// stuck, still does for a while.
+async fn confirm_state(node: &Node) -> bool {
+    let managers = node.raw().managers();
+    if !managers.values().any(|manager| manager.leader) {
+        return false;
+    }
+
+    let barrier = timeout(CONFIRMATION_TIMEOUT, node.raw().read_barrier()).await;
+    matches!(barrier, Ok(Ok(())))
+}
+
 impl Swarm {
-    fn new(state: &State, managers: &BTreeMap<NodeId, ManagerHealth>) -> Self {
+    fn new(
+        state: &State,
+        managers: &BTreeMap<NodeId, ManagerHealth>,
+        findings: Vec<FindingView>,
+    ) -> Self {
         let nodes = state.nodes().values();
         let networks = state.networks().values();
         let services = state.services().values();
@@ -133,8 +160,30 @@ impl Swarm {
                 .map(|service| ServiceSummary::new(state, service))
                 .collect(),
             workloads: workloads::current(state),
+            findings,
+            changed_at: last_change(state),
         }
     }
+
+    /// Hashes the content rather than the index of the log, because findings and quarantined addresses also
+    /// change with time alone.
+    fn fingerprint(&self, node: &str) -> Option<String> {
+        let mut hasher = DefaultHasher::new();
+        (node, serde_json::to_vec(self).ok()?).hash(&mut hasher);
+        Some(format!("{:x}", hasher.finish()))
+    }
+}
+
+fn last_change(state: &State) -> Option<u64> {
+    let nodes = state.nodes().values().map(|node| &node.meta);
+    let services = state.services().values().map(|service| &service.meta);
+    let tasks = state.tasks().values().map(|task| &task.meta);
+
+    nodes
+        .chain(services)
+        .chain(tasks)
+        .map(|meta| meta.updated_date().as_millis())
+        .max()
 }
 
 impl NodeSummary {
@@ -227,3 +276,6 @@ impl Port {
         }
     }
 }
+
+/// Well below the 3 s after which the page concludes that its server does not answer.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -10,12 +10,14 @@ use super::{Token, assets, guard};
 /// [`api(node)`](super::api()).
 ///
 /// Requests must be addressed to `localhost` or a loopback address. Everything except the static
-/// assets also requires `token`.
+/// document and assets also requires `token`.
 pub fn page(api: Router, token: Token) -> Router {
+    let report_wrong_token = from_fn_with_state(token.clone(), guard::report_wrong_token);
+
     Router::new()
-        .route("/", get(assets::document))
         .nest("/api", api)
         .route_layer(from_fn_with_state(token, guard::require_token))
+        .route("/", get(assets::document).route_layer(report_wrong_token))
         .route("/assets/{*path}", get(assets::file))
         .layer(from_fn(guard::require_loopback_host))
         .layer(map_response(guard::add_security_headers))

@@ -5,9 +5,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Serialize;
+use swarm_node::unstable::diagnosis::findings::swarm::is_in_restart_loop;
 use swarm_state::object::{AttachmentGrant, NetworkAttachment, Service, Task, TaskState};
 use swarm_state::spec::NodeState;
 use swarm_state::{NetworkId, NodeId, ServiceId, State, TaskId};
+
+use crate::clock;
 
 /// A task or an attachment.
 #[derive(Debug, Serialize)]
@@ -22,6 +25,8 @@ pub(super) struct Workload {
     /// When the workload entered this state, in Unix milliseconds.
     since: u64,
     addresses: Vec<IpAddr>,
+    /// The network of each of `addresses`.
+    address_networks: Vec<NetworkId>,
     #[serde(skip_serializing_if = "String::is_empty")]
     error: String,
     /// Only set for attachments. Tasks inherit their networks from the service.
@@ -95,6 +100,7 @@ impl Workload {
             condition,
             since: task.status.timestamp.as_millis(),
             addresses: addresses(task.networks.iter()),
+            address_networks: address_networks(task.networks.iter()),
             error: task.status.err.clone(),
             network: None,
             up_to_date: None,
@@ -120,6 +126,7 @@ impl Workload {
             condition,
             since: attachment.meta.created_date().as_millis(),
             addresses: addresses(attachment.networks()),
+            address_networks: address_networks(attachment.networks()),
             error: obstacle.unwrap_or_default().to_owned(),
             network: Some(attachment.interface.network_id),
             up_to_date: None,
@@ -148,26 +155,22 @@ impl Condition {
 /// Returns the latest failed task of each replica that has not recovered.
 fn open_failures(state: &State) -> impl Iterator<Item = &Task> {
     // Group by name, which all tasks of a replica share.
-    let mut failures: BTreeMap<&str, &Task> = BTreeMap::new();
+    let mut replicas: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
     for task in state.tasks().values() {
-        if matches!(task.status.state, TaskState::Failed | TaskState::Rejected) {
-            let last = failures.entry(&task.name).or_insert(task);
-            if task.meta.created_at > last.meta.created_at {
-                *last = task;
-            }
-        }
+        replicas.entry(&task.name).or_default().push(task);
     }
 
-    for task in state.tasks().values() {
-        let name = task.name.as_str();
-        if failures
-            .get(name)
-            .is_some_and(|failure| supersedes(task, failure))
-        {
-            failures.remove(name);
-        }
-    }
-    failures.into_values()
+    let now = state.time_at(clock::now());
+    replicas.into_values().filter_map(move |tasks| {
+        let failure = *tasks
+            .iter()
+            .filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected))
+            .max_by_key(|task| task.meta.created_at)?;
+
+        // A replica in a crash loop is running part of the time, but has not recovered.
+        let is_superseded = tasks.iter().any(|task| supersedes(task, failure));
+        (!is_superseded || is_in_restart_loop(state, &tasks, now)).then_some(failure)
+    })
 }
 
 /// Returns `true` if `task` shows that the replica has recovered from `failure`.
@@ -192,6 +195,12 @@ fn is_down(state: &State, node: NodeId) -> bool {
 fn addresses<'a>(interfaces: impl Iterator<Item = &'a NetworkAttachment>) -> Vec<IpAddr> {
     let prefixes = interfaces.flat_map(|interface| &interface.addresses);
     prefixes.map(|prefix| prefix.addr()).collect()
+}
+
+fn address_networks<'a>(interfaces: impl Iterator<Item = &'a NetworkAttachment>) -> Vec<NetworkId> {
+    interfaces
+        .flat_map(|interface| interface.addresses.iter().map(|_| interface.network_id))
+        .collect()
 }
 
 #[cfg(test)]

@@ -106,6 +106,11 @@ impl Drop for Site {
 }
 
 impl Machine {
+    /// The machine's first process, through which `nsenter` finds its namespaces.
+    pub fn init_pid(&self) -> u32 {
+        self.node.init_pid()
+    }
+
     /// Runs a shell script in `/root`. It ends at the first command that fails.
     pub fn run(&self, script: &str) -> CommandOutput {
         CommandOutput::run(&mut self.node.shell(&format!("cd; {script}")))

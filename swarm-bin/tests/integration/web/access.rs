@@ -1,16 +1,12 @@
 //! `swarm-bin daemon --web`: loopback, the token, and nothing to change or to steal.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
 use test_harness::wait_until;
 
-use crate::common::{
-    BackgroundCommand, Cluster, CommandOutput, User, UserSession, is_running, terminate_process,
-};
+use super::daemon_page::Page;
+use crate::common::{Cluster, CommandOutput, User, UserSession, is_running};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &str = "correct-horse-battery";
@@ -129,72 +125,4 @@ fn an_unchanged_swarm_is_not_sent_again(page: &Page<'_>) {
 
     page.cluster.docker(0, "service rm app").expect_success();
     assert_eq!(page.json(&path)["swarm"]["services"][0], Value::Null);
-}
-
-/// A node whose daemon has the option `--web`.
-struct Page<'a> {
-    cluster: &'a Cluster,
-    node: usize,
-    token: String,
-    _daemon: BackgroundCommand,
-}
-
-impl<'a> Page<'a> {
-    fn start(cluster: &'a Cluster, node: usize) -> Self {
-        let host = &cluster.nodes[node];
-        let off = cluster.curl(host.pid, "127.0.0.1:7380");
-        assert!(!off.succeeded, "the page is off by default");
-
-        terminate_process(host.daemon_pid);
-        wait_until("the daemon ends", TIMEOUT, || !is_running(host.daemon_pid));
-
-        let data_dir = cluster.data_dir(node);
-        let file = Path::new(&data_dir).join("web-token");
-        let former_token = "A".repeat(32);
-        fs::write(&file, &former_token).unwrap();
-
-        let line = format!(
-            "{} daemon --web --engine none --data-dir {data_dir} --host {}",
-            cluster.session().program.display(),
-            host.docker_host,
-        );
-        let args: Vec<&str> = line.split(' ').collect();
-        let daemon = cluster.session().start_on_node(host.pid, &args);
-        wait_until("the daemon answers", TIMEOUT, || {
-            cluster.swarm_bin(node, "info").succeeded
-        });
-
-        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-        let page = Self {
-            cluster,
-            node,
-            token: fs::read_to_string(file).unwrap().trim().to_owned(),
-            _daemon: daemon,
-        };
-
-        let (status, _) = page.curl("/", &["--oauth2-bearer", &former_token]);
-        assert_eq!(status, 401, "the token of the last start is void");
-        page
-    }
-
-    fn json(&self, path: &str) -> Value {
-        let (status, body) = self.curl(path, &["--oauth2-bearer", &self.token]);
-        assert_eq!(status, 200, "{path}: {body}");
-        serde_json::from_str(&body).unwrap()
-    }
-
-    /// Sends the token. Returns the status, and the answer with its headers.
-    fn request(&self, method: &str, path: &str) -> (u16, String) {
-        self.curl(path, &["-i", "-X", method, "--oauth2-bearer", &self.token])
-    }
-
-    fn curl(&self, path: &str, options: &[&str]) -> (u16, String) {
-        let url = format!("http://127.0.0.1:7380{path}");
-        let args = [&["curl", "-sS", "-w", "\n%{http_code}", &url], options].concat();
-        let pid = self.cluster.nodes[self.node].pid;
-
-        let output = self.cluster.run_in_network(pid, &args).expect_success();
-        let (body, status) = output.rsplit_once('\n').unwrap();
-        (status.trim().parse().unwrap(), body.to_owned())
-    }
 }

@@ -1,6 +1,6 @@
 //! A visitor uses the page of `demo --keep`.
 
-use super::browser::{BACKSPACE, Browser, ENTER, ESCAPE};
+use super::browser::{Browser, ENTER, ESCAPE, LAPTOP_WIDTH, VIEWS};
 use crate::common::{Cluster, User, UserSession};
 
 #[test(slow, programs("chromium", "chromedriver", "curl", "docker"))]
@@ -16,6 +16,7 @@ fn a_visitor_causes_faults_and_sees_their_diagnosis() {
     let browser = Browser::open(cluster.description["web_url"].as_str().unwrap());
 
     the_swarm_appears(&browser);
+    the_first_suggestion_of_trace_connects(&browser);
     the_search_selects_nodes(&browser);
     text_of_a_task_stays_text(&cluster, &browser);
     a_trace_is_drawn(&browser);
@@ -23,6 +24,7 @@ fn a_visitor_causes_faults_and_sees_their_diagnosis() {
     a_power_cut_moves_tasks(&browser);
     the_loss_of_the_manager_is_explained(&browser);
     each_view_fits_a_phone(&browser);
+    the_end_of_the_demo_is_not_blamed_on_a_node(&cluster, &browser);
 
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
@@ -36,27 +38,43 @@ fn the_swarm_appears(browser: &Browser) {
     browser.wait_for_text(".network[data-name=helloNew]", "3 of 256 addresses");
 }
 
+fn the_first_suggestion_of_trace_connects(browser: &Browser) {
+    browser.show("trace");
+    for field in ["source", "destination"] {
+        let script = "return document.querySelector(arguments[0]).list.options[0].value";
+        let input = format!("[name={field}]");
+        let suggestion = browser.run(script, &[&input]);
+        browser.press_keys(&input, suggestion.as_str().unwrap());
+    }
+
+    browser.click(".trace-form button");
+    browser.wait_for(".view .badge", |badges| !badges.is_empty());
+    assert_eq!(browser.texts(".view .badge")[0], "connected");
+
+    browser.reload();
+}
+
 fn the_search_selects_nodes(browser: &Browser) {
     let name = "node02";
     browser.click("nav a[href*=nodes]");
-    browser.press_keys("#search", name);
+    browser.search(name);
     browser.wait_for(".node h2", |names| names == [name]);
 
-    browser.press_keys("#search", &BACKSPACE.repeat(name.len()));
+    browser.search("");
     browser.wait_for_count(".node", 3);
 }
 
 fn text_of_a_task_stays_text(cluster: &Cluster, browser: &Browser) {
     let markup = "<img src=x onerror=alert(1)>";
     let create = "service create -d --name broken --restart-condition none host:///bin/sh -c";
-    let script = format!("echo '{markup}'; exit 3");
+    let script = format!(r"printf '\033[1;31m{markup}\033[0m.\n'; exit 3");
     let args: Vec<&str> = create.split(' ').chain([script.as_str()]).collect();
     cluster.docker_args(0, &args).expect_success();
 
     browser.click("nav a[href*=nodes]");
     browser.press_keys(".workload.failed", ENTER);
     browser.wait_for_text(".details .error", "(3)");
-    browser.wait_for_text(".details .log", markup);
+    browser.wait_for_text(".details .log", &format!(" {markup}."));
 
     // The focus returns, although the page has been updated in between.
     browser.press_keys(".details .log", ESCAPE);
@@ -90,8 +108,20 @@ fn a_blocked_link_has_a_finding(browser: &Browser) {
     });
 
     browser.click("[aria-label='Block: node01 and node02']");
+    browser.wait_for_text(".notice.blocked", "between node01 and node02");
+
+    // Lost probes are visible several seconds before a finding confirms them.
+    browser.wait_for(".matrix td.good, .total:last-child.good", |shown| {
+        let is_called_healthy = shown.iter().any(|text| text.contains("healthy"));
+        assert!(!is_called_healthy || shown.len() == 6 + 1, "{shown:?}");
+        !browser.texts(".finding").is_empty()
+    });
     browser.wait_for_text(".finding", "4789");
     browser.wait_for_count(".matrix td.bad", 2);
+
+    browser.set_width(LAPTOP_WIDTH);
+    browser.wait_for_count("nav .counter", 1);
+    browser.assert_fits("nav a");
 
     browser.click("[aria-label='Unblock: node02 and node01']");
     browser.wait_for_count(".matrix td.good", 6);
@@ -105,8 +135,9 @@ fn a_power_cut_moves_tasks(browser: &Browser) {
     let victim = &workers[0];
     let card = format!(".node[data-name={victim}]");
 
-    browser.click(&format!("[aria-label='Cut power: {victim}']"));
+    browser.double_click(&format!("[aria-label='Cut power: {victim}']"));
     browser.wait_for_text(&format!("{card}.bad .badge"), "down");
+    browser.wait_for_count(".notice.bad", 0);
     browser.wait_for_count(&format!(".node:not({card}) .workload.running"), 2);
 
     browser.click(&format!("[aria-label='Start: {victim}']"));
@@ -117,6 +148,7 @@ fn the_loss_of_the_manager_is_explained(browser: &Browser) {
     browser.click("[aria-label='Cut power: master']");
     browser.wait_for_text(".notice", "no leader while master is off");
     browser.wait_for_count(".outdated .node", 3);
+    browser.wait_for_text(".connection", "last known");
 
     browser.click(".notice button");
     browser.wait_for_text(".connection", "live from master");
@@ -126,14 +158,28 @@ fn the_loss_of_the_manager_is_explained(browser: &Browser) {
 fn each_view_fits_a_phone(browser: &Browser) {
     browser.imitate_phone();
 
-    for view in [
-        "networks", "services", "links", "findings", "trace", "nodes",
-    ] {
-        let link = format!("nav a[href*={view}]");
-        browser.click(&link);
-        browser.wait_for_count(&format!("{link}[aria-current=page]"), 1);
-
-        let width = browser.run("return document.documentElement.scrollWidth", &[]);
-        assert!(width.as_u64().unwrap() <= 390, "{view}: {width}");
+    for view in VIEWS {
+        browser.show(view);
+        browser.assert_fits("nav a");
     }
+
+    // The details cover the search box here.
+    browser.show("services");
+    browser.click(".service-link");
+    browser.press_keys(".details", "/");
+    browser.wait_for_count(".details", 0);
+    browser.wait_for_count("#search:focus", 1);
+}
+
+fn the_end_of_the_demo_is_not_blamed_on_a_node(cluster: &Cluster, browser: &Browser) {
+    browser.show("nodes");
+    browser.press_keys("[aria-label='Cut power: node02']", ENTER);
+    browser.wait_for_count("[aria-label='Start: node02']", 1);
+
+    cluster.session().swarm_bin("demo-stop").expect_success();
+    browser.wait_for(
+        ".notice",
+        |notices| matches!(notices, [only] if only.contains("server of this page does not answer")),
+    );
+    browser.wait_for_count("button:enabled", 0);
 }

@@ -57,8 +57,16 @@ fn the_map_shows_allowed_and_denied_connections_and_suggests_labels() {
     browser.click(".connection-map a.service");
     browser.wait_for_count(".connection-map path.bad", 0);
 
+    // The selection ends with its service, and so does that of a stack.
+    cluster.docker(0, "service rm api").expect_success();
+    browser.wait_for_count(".connection-map path.bad", 1);
+
     browser.imitate_phone();
-    let width = browser.run("return document.documentElement.scrollWidth", &[]);
-    assert!(width.as_u64().unwrap() <= 390, "{width}");
+    browser.assert_fits(".connection-map");
+
+    browser.click("option[value=visitors]");
+    cluster.docker(0, "service rm guest").expect_success();
+    browser.show("policies");
+    browser.wait_for(".list td:first-child", |names| names == ["db"]);
     assert_eq!(browser.errors(), Vec::<String>::new());
 }

@@ -2,5 +2,10 @@
 
 mod access;
 mod browser;
+mod daemon_page;
 mod demo_page;
+mod dense;
+mod findings;
+mod logs;
 mod map;
+mod staleness;

@@ -43,6 +43,11 @@ export function port({ published, target, protocol, mode }) {
   return `${published || "any"} → ${target}/${protocol}${mode === "host" ? " on its node" : ""}`;
 }
 
+/** The name of a task of a global service ends with the long ID of its node. */
+export function workloadName(workload) {
+  return workload.name.replace(`.${workload.node}`, "");
+}
+
 export function shortened(text, length) {
   return text.length > length ? `${text.slice(0, length - 1)}…` : text;
 }

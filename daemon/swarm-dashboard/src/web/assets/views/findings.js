@@ -1,19 +1,39 @@
 // The problems that the nodes report, with their remedies.
 
 import { h } from "../dom.js";
-import { capitalised, plural } from "../format.js";
+import { capitalised, plural, time } from "../format.js";
+import { freshnessClass, staleness } from "../freshness.js";
+import { reports, verdict } from "../health.js";
 import { viewLink } from "../route.js";
-import { matches, state } from "../store.js";
-import { badge, empty } from "./parts.js";
+import { reportMatches } from "../search.js";
+import { feeds, state } from "../store.js";
+import { badge, empty, withCode } from "./parts.js";
 
 /** The number of findings below the nodes and the links. */
 const SUMMARY_LENGTH = 2;
+/** The two ends of a tunnel see the same problem, but each has its own evidence. */
+const MAX_REMEDIES = 2;
+const MAX_REPORTERS = 4;
 
 export function findingsView() {
   const findings = matchingFindings();
-  if (findings.length > 0) return findingList(findings);
+  if (findings.length > 0) return h("div.stack", null, findingList(findings), timeOfDiagnosis());
 
-  return empty(state.links ? "No findings. The nodes keep checking their links and their hosts." : "Asking the nodes…");
+  return [empty(withoutFindings()), timeOfDiagnosis()];
+}
+
+/** A large swarm is asked less often than the rest of the page is updated. */
+export function timeOfDiagnosis() {
+  const { updatedAt } = feeds.diagnosis;
+  return updatedAt !== null && h("p.muted.checked", null, `Checked at ${time(updatedAt)}.`);
+}
+
+function withoutFindings() {
+  if (staleness("overview") || staleness("diagnosis")) return "No findings are known, but there may be some by now.";
+
+  const { tone, text } = verdict();
+  if (tone === "warning") return "Some tunnels have just lost probes, which may be temporary. If it lasts, a finding follows.";
+  return state.diagnosis ? `No findings: ${text}.` : capitalised(text);
 }
 
 /** It is below the view, so that a new finding does not move what the operator is looking at. */
@@ -31,31 +51,26 @@ export function findingList(findings) {
   return findings.length > 0 && h("div.findings", null, findings.map(findingCard));
 }
 
-export function findingsOf(node) {
-  return state.findings.filter((finding) => finding.node === node.name);
-}
-
 export function remedy(advice) {
   // The reader may not have `docker`, and `swarm-bin` has these commands with the same syntax.
   const text = advice.replace(/(["`\n]|&& )docker (?=info|network|node|service|swarm)/g, "$1swarm-bin ");
   return h("p.remedy", null, h("strong", null, "Remedy"), h("span", null, withCode(capitalised(text))));
 }
 
-/** Commands are between backticks. One click selects a whole command. */
-export function withCode(text) {
-  return text.split("`").map((part, index) => (index % 2 === 1 ? h("code", null, part) : part));
-}
-
 function matchingFindings() {
-  return state.findings.filter((it) => matches("problem", it.node, it.cause, it.problem, it.remedy));
+  return reports().filter(reportMatches);
 }
 
-function findingCard(finding) {
+function findingCard({ severity, cause, problem, remedies, reporters, feed }) {
+  const tone = severity === "problem" ? "bad" : "plain";
+  const others = reporters.length - MAX_REPORTERS;
+  const names = reporters.slice(0, MAX_REPORTERS).join(", ") + (others > 0 ? ` and ${others} more` : "");
+
   return h(
     "article.finding",
-    { key: `${finding.node} ${finding.cause}` },
-    h("header", null, badge("bad", finding.cause.replaceAll("_", " ")), `reported by ${finding.node ?? "the managers"}`),
-    h("p", null, withCode(finding.problem)),
-    remedy(finding.remedy),
+    { key: `${reporters[0]} ${cause}`, class: `${tone} ${severity} ${freshnessClass(feed)}` },
+    h("header", null, badge(tone, severity), h("strong", null, cause.replaceAll("_", " ")), `reported by ${names || "the managers"}`),
+    h("p", null, withCode(problem)),
+    remedies.slice(0, MAX_REMEDIES).map(remedy),
   );
 }

@@ -2,15 +2,18 @@
 
 import { h } from "../dom.js";
 import { roundTrip, shortened } from "../format.js";
+import { staleness } from "../freshness.js";
+import { linkBetween, severityOf } from "../health.js";
 import { detailsLink } from "../route.js";
 import { state } from "../store.js";
 import { hostOf } from "./demo.js";
-import { linkBetween, linkTone } from "./links.js";
 import { panel } from "./parts.js";
 
 const MAX_NODES = 12;
 /** With more nodes, the labels of the lines would overlap. */
 const MAX_LABELLED_NODES = 3;
+
+const WORST_FIRST = ["bad", "warning", "plain", "good"];
 
 const WIDTH = 320;
 const HEIGHT = 236;
@@ -28,13 +31,14 @@ export function linkGraph() {
 
   // With an odd number of nodes, none is at the bottom of the circle.
   const height = Math.max(...points.map((point) => point.y)) + 40;
-  return panel("Tunnels", h("svg.link-graph", { viewBox: `0 0 ${WIDTH} ${height}` }, lines, points.map(vertex)));
+  const edges = h("g", { class: staleness("diagnosis") && "outdated" }, lines);
+  return panel("Tunnels", h("svg.link-graph", { viewBox: `0 0 ${WIDTH} ${height}` }, edges, points.map(vertex)));
 }
 
 function line(a, b) {
   const both = [linkBetween(a.node, b.node), linkBetween(b.node, a.node)];
-  const link = both.find((it) => linkTone(it) === "bad") ?? both.find((it) => linkTone(it) === "plain") ?? both[0];
-  const text = { good: roundTrip(link.roundTrip), bad: "broken", plain: "unknown" }[linkTone(link)];
+  const [link] = both.sort((first, second) => WORST_FIRST.indexOf(first.tone) - WORST_FIRST.indexOf(second.tone));
+  const text = { good: roundTrip(link.roundTrip), bad: "broken", warning: "checking", plain: "unknown" }[link.tone];
 
   const x = (a.x + b.x) / 2;
   const y = (a.y + b.y) / 2;
@@ -42,7 +46,7 @@ function line(a, b) {
 
   return h(
     "g.edge",
-    { key: a.node.id + b.node.id, class: linkTone(link) },
+    { key: a.node.id + b.node.id, class: link.tone },
     h("title", null, `${a.node.name} and ${b.node.name}: ${text}`),
     h("line", { x1: a.x, y1: a.y, x2: b.x, y2: b.y }),
     state.swarm.nodes.length <= MAX_LABELLED_NODES && label,
@@ -51,11 +55,12 @@ function line(a, b) {
 
 function vertex({ node, x, y }) {
   const isUp = node.state === "ready" && hostOf(node)?.has_power !== false;
+  const downTone = severityOf(node) === "note" ? "plain" : "bad";
   const running = node.workloads.filter((workload) => workload.condition === "running").length;
 
   return h(
     "a.vertex",
-    { key: node.id, href: detailsLink({ node: node.id }), class: isUp ? "busy" : "bad" },
+    { key: node.id, href: detailsLink({ node: node.id }), class: isUp ? "busy" : downTone },
     h("title", null, `${node.name}: ${running} running`),
     h("circle", { cx: x, cy: y, r: 16 }),
     h("text.number", { x, y }, isUp ? running : "×"),

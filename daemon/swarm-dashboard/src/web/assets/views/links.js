@@ -2,79 +2,55 @@
 
 import { h } from "../dom.js";
 import { roundTrip, traffic } from "../format.js";
+import { staleness } from "../freshness.js";
+import { linkBetween } from "../health.js";
 import { detailsLink } from "../route.js";
-import { change, matches, state } from "../store.js";
-import { blockButton } from "./demo.js";
-import { findingsSummary } from "./findings.js";
+import { matches, nodeTerms } from "../search.js";
+import { change, state } from "../store.js";
+import { blockButton, blockedLinks } from "./demo.js";
+import { findingsSummary, timeOfDiagnosis } from "./findings.js";
 import { linkGraph } from "./link-graph.js";
-import { badge, empty, nodeLink } from "./parts.js";
-
-const STATES = {
-  up: { tone: "good", text: "up", meaning: "probes are answered" },
-  receive_only: { tone: "bad", text: "one way", meaning: "packets of the peer arrive, but it gets none" },
-  silent: { tone: "bad", text: "silent", meaning: "nothing arrives from the peer" },
-  unknown: { tone: "plain", text: "unknown", meaning: "not probed yet, or the node does not answer" },
-};
+import { LINK_STATES, empty, linkBadge, linkText, nodeLink } from "./parts.js";
 
 const METRICS = { roundTrip: "Round-trip time", traffic: "Traffic", mtu: "MTU" };
-const UNKNOWN_LINK = { state: "unknown", roundTrip: null, mtu: null, traffic: null };
+const KEY_TONES = { up: "good", unknown: "plain" };
 
 /** With more nodes, or on a phone, a cell is a square whose shade shows one metric. */
 const MAX_DETAILED_NODES = 8;
 const PHONE = matchMedia("(width < 600px)");
 
-export function linkBetween(sender, receiver) {
-  return state.links?.get(sender.id)?.get(receiver.id) ?? UNKNOWN_LINK;
-}
-
-export function linkTone(link) {
-  return describe(link).tone;
-}
-
-export function linkBadge(link) {
-  return badge(linkTone(link), describe(link).text);
-}
-
-/** Each direction counts as one link. */
-export function linkTotals() {
-  const totals = { up: 0, broken: 0 };
-
-  for (const link of allLinks()) {
-    if (linkTone(link) === "good") totals.up += 1;
-    if (linkTone(link) === "bad") totals.broken += 1;
-  }
-  return totals;
-}
-
 export function linksView() {
   const { nodes } = state.swarm;
   if (nodes.length < 2) return empty("A swarm of one node has no links.");
 
-  const senders = nodes.filter((node) => matches(node.name, node.address, hasBrokenLink(node) && "problem"));
+  const senders = nodes.filter(senderMatches);
   const isDense = nodes.length > MAX_DETAILED_NODES || PHONE.matches;
   const panel = h(
     "section.panel",
-    null,
+    { class: staleness("diagnosis") && "outdated" },
     h("header", null, h("h2", null, "From the node of each row to that of each column"), isDense && metricSelector()),
     senders.length > 0 ? h("div.scroll", { tabindex: 0 }, matrix(senders, nodes, isDense)) : empty(""),
     isDense && h("p.muted", null, "Select a row for the numbers of its links."),
-    h("ul.key", null, Object.values(STATES).map((it) => h("li", null, badge(it.tone, it.text), it.meaning))),
+    h("ul.key", null, Object.entries(LINK_STATES).map(keyEntry), h("li", null, "A fault is yellow until a finding confirms it.")),
+    timeOfDiagnosis(),
   );
 
-  const content = h("div.stack", null, panel, findingsSummary());
+  const content = h("div.stack", null, panel, blockedLinks(), findingsSummary());
   return isDense ? content : h("div.columns", null, content, linkGraph());
 }
 
-function describe(link) {
-  return STATES[link.state] ?? STATES.unknown;
+function keyEntry([name, { meaning }]) {
+  return h("li", null, linkBadge({ state: name, tone: KEY_TONES[name] ?? "bad" }), meaning);
 }
 
-function hasBrokenLink(sender) {
-  return state.swarm.nodes.some((receiver) => linkTone(linkBetween(sender, receiver)) === "bad");
+function senderMatches(sender) {
+  const links = state.swarm.nodes.filter((node) => node !== sender).map((receiver) => linkBetween(sender, receiver));
+  const states = new Set(links.flatMap((link) => [linkText(link), link.tone === "bad" ? ["broken", "problem"] : []].flat()));
+  return matches(nodeTerms(sender), [...states]);
 }
 
 function allLinks() {
-  return [...(state.links?.values() ?? [])].flatMap((row) => [...row.values()]);
+  return [...(state.diagnosis?.links.values() ?? [])].flatMap((row) => [...row.values()]);
 }
 
 function metricSelector() {
@@ -86,7 +62,7 @@ function metricSelector() {
 function matrix(senders, receivers, isDense) {
   const largest = allLinks().reduce((max, link) => Math.max(max, link[state.linkMetric] ?? 0), 1);
 
-  const head = receivers.map((node) => h("th", { key: node.id, scope: "col" }, h("span", null, node.name)));
+  const head = receivers.map((node) => h("th", { key: node.id, scope: "col" }, h("span", { title: node.name }, node.name)));
   const rows = senders.map((sender) => {
     const cells = receivers.map((receiver) => {
       if (receiver === sender) return h("td.self");
@@ -111,7 +87,7 @@ function detailedCell(sender, receiver) {
 
   return h(
     "td",
-    { key: receiver.id, class: linkTone(link) },
+    { key: receiver.id, class: link.tone },
     h("header", null, h("strong", null, roundTrip(link.roundTrip)), linkBadge(link)),
     h("footer", null, h("small", null, `MTU ${link.mtu ?? "–"}`, h("br"), `sent ${traffic(link.traffic)}`), blockButton(sender, receiver)),
   );
@@ -124,7 +100,7 @@ function shadedCell(sender, receiver, largest) {
 
   return h("td", {
     key: receiver.id,
-    class: `${linkTone(link)} shade-${shade}`,
-    title: `${sender.name} → ${receiver.name}: ${describe(link).text}\n${values}`,
+    class: `${link.tone} shade-${shade}`,
+    title: `${sender.name} → ${receiver.name}: ${linkText(link)}\n${values}`,
   });
 }

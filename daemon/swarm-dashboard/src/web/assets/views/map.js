@@ -2,8 +2,9 @@
 
 import { h } from "../dom.js";
 import { count, plural, shortened, time } from "../format.js";
-import { change, matches, state } from "../store.js";
-import { badge, empty, isInSelectedStack, panel, policyLabels, row, stackSelector, table } from "./parts.js";
+import { matches, namedServiceMatches } from "../search.js";
+import { change, state } from "../store.js";
+import { badge, empty, fromFeed, isInSelectedStack, panel, policyLabels, row, stackSelector, table } from "./parts.js";
 
 const WIDTH = 560;
 const COLUMN_WIDTH = 150;
@@ -16,18 +17,25 @@ const MAX_ROWS = 200;
 const MAX_POLICIES = 5;
 
 export function mapView() {
-  const { map, mapError } = state;
-  if (!map) return h("p.empty", null, mapError ?? "Asking the nodes…");
+  return fromFeed("view", "connections", state.map && mapContent(state.map));
+}
 
+function mapContent(map) {
   const services = map.services.filter(isInSelectedStack);
   const entries = connectionsOf(services, map.connections).filter(entryMatches);
-  const selector = stackSelector(map.services);
+  const selector = [stackSelector(map.services), selectionNotice()];
   const missing = map.incomplete_nodes.join(", ");
   const notice = missing && h("div.notice.warning", null, `Connections on these nodes may be missing: ${missing}.`);
-  if (entries.length === 0) return [selector, notice, empty("No connections yet. The nodes count them all the time.")];
+  if (entries.length === 0) return h("div.stack", null, selector, notice, empty("No connections have been counted."));
 
   const overview = h("div.stack", null, drawing(entries), policies(services));
   return h("div.stack", null, selector, notice, h("div.map-columns", null, overview, counts(entries)));
+}
+
+/** The search can hide the selected service, so there has to be another way to deselect it. */
+function selectionNotice() {
+  const showAll = h("button.button", { onclick: () => change({ mapSelection: null }) }, "Show all");
+  return state.mapSelection && h("div.actions.selection", null, h("p.muted", null, `Only the connections of ${state.mapSelection}.`), showAll);
 }
 
 /** The connections of a stack include those that enter or leave it. */
@@ -42,7 +50,11 @@ function connectionsOf(services, entries) {
 function entryMatches(entry) {
   const ends = [entry.client.name, entry.server.name];
   if (state.mapSelection && !ends.includes(state.mapSelection)) return false;
-  return matches(ends, entry.port, entry.denied > 0 && "denied problem", entry.audited > 0 && "audited problem");
+
+  const outcomes = ["allowed", "audited", "denied"].filter((outcome) => entry[outcome] > 0);
+  const terms = [...ends, entry.port, ...outcomes];
+  const services = [entry.client, entry.server].filter((peer) => peer.kind === "service");
+  return matches(terms) || services.some((peer) => namedServiceMatches(peer.name, terms));
 }
 
 function peerName({ kind, name }) {
@@ -159,7 +171,7 @@ function counts(entries) {
 }
 
 function policies(services) {
-  const selected = services.filter((it) => (state.mapSelection ? it.name === state.mapSelection : matches(it.name)));
+  const selected = services.filter((it) => (state.mapSelection ? it.name === state.mapSelection : namedServiceMatches(it.name, [])));
   if (selected.length === 0 || selected.length > MAX_POLICIES) return null;
 
   const rows = selected.map((it) =>

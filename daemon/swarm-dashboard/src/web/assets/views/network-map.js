@@ -2,9 +2,11 @@
 
 import { h } from "../dom.js";
 import { count, plural, shortened } from "../format.js";
+import { hasProblem } from "../health.js";
 import { detailsLink, route } from "../route.js";
-import { matches, state } from "../store.js";
-import { isShortOfTasks, panel } from "./parts.js";
+import { networkTerms, serviceMatches } from "../search.js";
+import { state } from "../store.js";
+import { panel } from "./parts.js";
 
 /** A larger map would not be readable. The search selects other services. */
 const MAX_SERVICES = 16;
@@ -20,7 +22,7 @@ export function networkMap(allNetworks) {
   // Published ports stand for the ingress network, in which services do not reach each other.
   const candidates = allNetworks.filter((network) => !network.properties.includes("ingress"));
   const matching = state.swarm.services.filter(
-    (service) => matches(service.name) || candidates.some((it) => it.id in service.networks && matches(it.name)),
+    (service) => serviceMatches(service) || candidates.some((it) => it.id in service.networks && serviceMatches(service, networkTerms(it))),
   );
   if (matching.length === 0) return null;
 
@@ -64,7 +66,7 @@ function serviceWithEdges(service, y, networkRows) {
   const status = `${count(service.running)}/${count(service.desired)} running`;
   const link = h(
     "a",
-    { href: detailsLink({ service: service.id }), class: isShortOfTasks(service) && "short" },
+    { href: detailsLink({ service: service.id }), class: hasProblem(service) && "problem" },
     box(SERVICES, y, service.color, service.name, status),
   );
   return h("g.service", { key: service.id, class: route().service === service.id && "selected" }, edges, published, link);

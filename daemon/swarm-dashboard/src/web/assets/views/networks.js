@@ -2,9 +2,11 @@
 
 import { h } from "../dom.js";
 import { count } from "../format.js";
-import { matches, state } from "../store.js";
+import { hasProblem } from "../health.js";
+import { networkMatches } from "../search.js";
+import { state } from "../store.js";
 import { networkMap } from "./network-map.js";
-import { badge, empty, replicas, serviceLink, workloadChip } from "./parts.js";
+import { badge, empty, findingBadges, replicas, serviceLink, workloadChip } from "./parts.js";
 
 /** A subnet stands out if more than this share of it is in use. */
 const NEARLY_FULL = 0.9;
@@ -19,12 +21,6 @@ export function networksView() {
 
 function servicesIn(network) {
   return state.swarm.services.filter((service) => network.id in service.networks);
-}
-
-function networkMatches(network) {
-  const services = servicesIn(network).flatMap((service) => [service.name, ...service.networks[network.id]]);
-  const subnets = network.subnets.flatMap((usage) => [usage.subnet, isNearlyFull(usage) && "problem"]);
-  return matches(network.name, network.id, network.properties, subnets, services);
 }
 
 function isNearlyFull(usage) {
@@ -48,15 +44,15 @@ function networkCard(network) {
   return h(
     "article.card.network",
     { key: network.id, style: { "--tone": network.color }, "data-name": network.name },
-    h("header", null, h("h2", null, network.name), h("span.badges", null, properties, badge("plain", `VNI ${network.vni}`))),
-    network.subnets.map(subnetUsage),
+    h("header", null, h("h2", { title: network.name }, network.name), h("span.badges", null, findingBadges(network), properties, badge("plain", `VNI ${network.vni}`))),
+    network.subnets.map((usage) => subnetUsage(usage, hasProblem(network) ? "bad" : "warning")),
     services.length > 0 ? h("ul.legend", null, services) : h("p.muted", null, "No services."),
     attachments.length > 0 &&
       h("div.workloads", null, attachments.map((it) => workloadChip(it, attachments.length > MAX_NAMED_ATTACHMENTS))),
   );
 }
 
-function subnetUsage(usage) {
+function subnetUsage(usage, toneIfFull) {
   const holders = [
     ["tasks and attachments", usage.tasks, "var(--color-0)"],
     ["VIPs", usage.vips, "var(--color-1)"],
@@ -79,7 +75,7 @@ function subnetUsage(usage) {
   return h(
     "div.subnet",
     { key: usage.subnet },
-    h("header", null, h("span.mono", null, usage.subnet), isNearlyFull(usage) ? badge("bad", summary) : h("span.muted", null, summary)),
+    h("header", null, h("span.mono", null, usage.subnet), isNearlyFull(usage) ? badge(toneIfFull, summary) : h("span.muted", null, summary)),
     h("span.meter", { "aria-hidden": "true" }, segments),
     h("ul.key", null, key),
   );

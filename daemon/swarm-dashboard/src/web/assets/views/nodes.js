@@ -1,13 +1,14 @@
 // The nodes with their tasks and attachments.
 
 import { h } from "../dom.js";
-import { plural, roundTrip, traffic } from "../format.js";
+import { plural, roundTrip, traffic, workloadName } from "../format.js";
+import { hasProblem, isPartOfProblem, linkBetween, reportsOf, severityOf } from "../health.js";
 import { detailsLink } from "../route.js";
-import { matches, state } from "../store.js";
-import { blockButton, demoHints, hostOf, powerButton } from "./demo.js";
-import { findingList, findingsOf, findingsSummary } from "./findings.js";
+import { matches, nodeTerms, serviceMatches, workloadMatches } from "../search.js";
+import { state } from "../store.js";
+import { blockButton, blockedLinks, demoHints, hostOf, powerButton } from "./demo.js";
+import { findingList, findingsSummary } from "./findings.js";
 import { linkGraph } from "./link-graph.js";
-import { linkBetween, linkBadge } from "./links.js";
 import * as parts from "./parts.js";
 
 /** With more nodes or workloads, a workload is a square without a name. */
@@ -18,15 +19,15 @@ export function nodesView() {
   const { nodes, workloads, services, byId } = state.swarm;
   const isDense = nodes.length > MAX_NAMED_NODES || workloads.length > MAX_NAMED_WORKLOADS;
 
-  const shown = nodes.filter((node) => nodeMatches(node) || node.workloads.some(parts.workloadMatches));
-  const unplaced = workloads.filter((workload) => !byId.has(workload.node) && parts.workloadMatches(workload));
+  const shown = nodes.filter((node) => matches(nodeTerms(node)) || node.workloads.some(workloadMatches));
+  const unplaced = workloads.filter((workload) => !byId.has(workload.node) && workloadMatches(workload));
   const cards = [shown.map((node) => nodeCard(node, isDense)), unplaced.length > 0 && unplacedCard(unplaced, isDense)];
   const grid = shown.length + unplaced.length > 0 ? h("div.cards", { class: isDense && "dense" }, cards) : parts.empty("");
 
   return h(
     "div.columns",
     null,
-    h("div.stack", null, grid, findingsSummary(), demoHints()),
+    h("div.stack", null, grid, blockedLinks(), findingsSummary(), demoHints()),
     h("div.stack", null, linkGraph(), parts.panel("Services", legend(services))),
   );
 }
@@ -34,7 +35,7 @@ export function nodesView() {
 export function nodeDetails(node) {
   const workloads = node.workloads.map((workload) => {
     const service = state.swarm.byId.get(workload.service);
-    const name = parts.workloadName(workload);
+    const name = workloadName(workload);
     return parts.row(
       workload.id,
       service ? parts.serviceLink({ ...service, name }) : name,
@@ -47,11 +48,13 @@ export function nodeDetails(node) {
   const links = peers.map((peer) => {
     const link = linkBetween(node, peer);
     const values = [roundTrip(link.roundTrip), link.mtu ?? "–", traffic(link.traffic)];
-    return parts.row(peer.id, parts.nodeLink(peer.id), linkBadge(link), ...values, blockButton(node, peer));
+    return parts.row(peer.id, parts.nodeLink(peer.id), parts.linkBadge(link), ...values, blockButton(node, peer));
   });
 
+  const linkTable = parts.table(["To", "State", "RTT", "MTU", "Sent", ""], links);
+
   // The status message of a node with findings repeats them.
-  const findings = findingsOf(node);
+  const findings = reportsOf(node);
   const message = findings.length > 0 ? "" : node.message;
 
   return [
@@ -60,23 +63,17 @@ export function nodeDetails(node) {
     findingList(findings),
     h("h3", null, "Tasks and attachments"),
     workloads.length > 0 ? parts.table(["Name", "State", "Addresses"], workloads) : h("p.muted", null, "None."),
-    links.length > 0 && [h("h3", null, "Links"), parts.table(["To", "State", "RTT", "MTU", "Sent", ""], links)],
+    links.length > 0 && [h("h3", null, "Links"), parts.fromFeed("diagnosis", "links", state.diagnosis && linkTable)],
   ];
-}
-
-function nodeMatches(node) {
-  const hasProblem = node.state !== "ready" || findingsOf(node).length > 0;
-  return matches(node.name, node.id, node.address, node.role, node.state, node.availability, hasProblem && "problem");
 }
 
 function nodeCard(node, isDense) {
   const isDown = node.state !== "ready" || hostOf(node)?.has_power === false;
-  const hasProblem = findingsOf(node).length > 0 || node.workloads.some(parts.hasProblem);
   const title = h("h2", null, h("a", { href: detailsLink({ node: node.id }), title: node.name }, node.name));
 
   return h(
     "article.card.node",
-    { key: node.id, class: isDown ? "bad" : hasProblem ? "warning" : "good", "data-name": node.name },
+    { key: node.id, class: `${nodeTone(node, isDown)}${isDown ? " down" : ""}`, "data-name": node.name },
     h("header", null, title, statusBadges(node)),
     h("p.subtitle", null, h("span.mono", null, node.address), h("span.role", { class: node.role !== "worker" && "manager" }, node.role)),
     h("div.workloads", null, node.workloads.map((workload) => parts.workloadChip(workload, isDense))),
@@ -84,17 +81,23 @@ function nodeCard(node, isDense) {
   );
 }
 
+function nodeTone(node, isDown) {
+  if (hasProblem(node)) return "bad";
+  if (isDown) return severityOf(node) === "note" ? "plain" : "warning";
+
+  return "good";
+}
+
 function statusBadges(node) {
-  const findings = findingsOf(node).length;
   const isOff = hostOf(node)?.has_power === false;
   const isReady = node.state === "ready";
 
   return h(
     "span.badges",
     null,
-    findings > 0 && parts.badge("warning", plural(findings, "finding")),
+    isReady && parts.findingBadges(node),
     node.availability !== "active" && parts.badge("plain", node.availability),
-    isOff && isReady ? parts.badge("bad", "no power") : parts.badge(isReady ? "good" : "bad", node.state),
+    isOff && isReady ? parts.badge("warning", "no power") : parts.badge(isReady ? "good" : nodeTone(node, true), node.state),
   );
 }
 
@@ -111,7 +114,7 @@ function unplacedCard(workloads, isDense) {
 
   return h(
     "article.card.unplaced",
-    { class: reason ? "warning" : "plain" },
+    { class: workloads.some(isPartOfProblem) ? "bad" : "plain" },
     h("header", null, h("h2", null, "Without a node")),
     h("p.subtitle", null, reason),
     h("div.workloads", null, workloads.map((workload) => parts.workloadChip(workload, isDense))),
@@ -119,7 +122,7 @@ function unplacedCard(workloads, isDense) {
 }
 
 function legend(services) {
-  const shown = services.filter((service) => matches(service.name) || service.workloads.some(parts.workloadMatches));
+  const shown = services.filter((service) => serviceMatches(service));
   const items = shown.map((service) =>
     h(
       "li",

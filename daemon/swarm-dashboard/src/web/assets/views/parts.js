@@ -1,9 +1,12 @@
 // Small pieces that several views use.
 
 import { h } from "../dom.js";
-import { count } from "../format.js";
+import { capitalised, count, plural, time, workloadName } from "../format.js";
+import { freshnessClass, staleness } from "../freshness.js";
+import { hasProblem, problemCount, reportsOf } from "../health.js";
 import { detailsLink, route } from "../route.js";
-import { change, matches, state } from "../store.js";
+import { workloadMatches } from "../search.js";
+import { change, state } from "../store.js";
 
 /** The tone of each condition of a workload. */
 const TONES = {
@@ -23,6 +26,30 @@ export function badge(tone, text) {
 
 export function panel(title, ...content) {
   return h("section.panel", { key: title }, h("h2", null, title), content);
+}
+
+/** Commands are between backticks. One click selects a whole command. */
+export function withCode(text) {
+  return text.split("`").map((part, index) => (index % 2 === 1 ? h("code", null, part) : part));
+}
+
+/** Says that `subject` is not current, since when, and why. */
+export function stalenessNotice(subject, { kind, reason, since }) {
+  const age = since === null ? `No ${subject}.` : `Last known ${subject}, from ${time(since)}.`;
+  const text = h("p", null, h("strong", null, age), " ", withCode(`${capitalised(reason)}.`));
+  return h("div.notice.staleness.current", { class: kind === "server" ? "bad" : "warning" }, text);
+}
+
+/**
+ * Wraps data that has a feed of its own, and can therefore age while the rest of the page is current.
+ * `content` is null until the first answer.
+ */
+export function fromFeed(name, subject, content) {
+  const stale = staleness(name);
+  const isExplained = stale && (stale.kind === "own" || !content);
+  const notice = isExplained && stalenessNotice(subject, content ? stale : { ...stale, since: null });
+
+  return h("div.feed", { key: name, class: freshnessClass(name) }, notice, content || (!stale && h("p.empty", null, "Loading…")));
 }
 
 export function empty(text) {
@@ -50,9 +77,8 @@ export function policyLabels(byKey, fallback) {
   return lines.length > 0 ? lines : h("span.muted", null, fallback);
 }
 
-/** The selected stack stays on offer after its removal, so that the user can see why the view is empty. */
 export function stackSelector(services) {
-  const stacks = new Set([state.stack, ...services.map((service) => service.stack)].filter(Boolean));
+  const stacks = new Set(services.map((service) => service.stack).filter(Boolean));
   if (stacks.size === 0) return null;
 
   const options = ["", ...[...stacks].sort()].map((value) => h("option", { key: value, value }, value || "All"));
@@ -71,7 +97,7 @@ export function meter(done, total, color) {
 
 export function nodeLink(id) {
   const node = state.swarm.byId.get(id);
-  return node ? h("a", { href: detailsLink({ node: id }) }, node.name) : "–";
+  return node ? h("a", { href: detailsLink({ node: id }), title: node.name }, node.name) : "–";
 }
 
 export function serviceLink(service) {
@@ -81,33 +107,44 @@ export function serviceLink(service) {
 
 export function replicas(service) {
   const text = `${count(service.running)}/${count(service.desired)}`;
-  if (service.mode.includes("job")) return badge("plain", `${count(service.completed)} completed`);
+  if (service.mode.includes("job")) return badge(hasProblem(service) ? "bad" : "plain", `${count(service.completed)} completed`);
+  if (hasProblem(service)) return badge("bad", text);
 
-  return badge(isShortOfTasks(service) ? "warning" : "good", text);
+  return badge(isShortOfTasks(service) ? "busy" : "good", text);
+}
+
+/** Counts the problems and the notes of a node, a service or a network. */
+export function findingBadges(object) {
+  const reports = reportsOf(object);
+  const problems = problemCount(reports);
+  const notes = reports.length - problems;
+
+  return [problems > 0 && badge("bad", plural(problems, "problem")), notes > 0 && badge("plain", plural(notes, "note"))];
+}
+
+export const LINK_STATES = {
+  up: { text: "up", meaning: "probes are answered" },
+  lossy: { text: "lossy", meaning: "some test packets are lost" },
+  receive_only: { text: "one way", meaning: "packets of the peer arrive, but it gets none" },
+  silent: { text: "silent", meaning: "nothing arrives from the peer" },
+  unknown: { text: "unknown", meaning: "not probed yet, or the node does not answer" },
+};
+
+export function linkText(link) {
+  return (LINK_STATES[link.state] ?? LINK_STATES.unknown).text;
+}
+
+export function linkBadge(link) {
+  return badge(link.tone, linkText(link));
 }
 
 export function isShortOfTasks(service) {
   return !service.mode.includes("job") && service.running < service.desired;
 }
 
-export function hasProblem(workload) {
-  return ["warning", "bad"].includes(TONES[workload.condition]);
-}
-
-/** The name of a task of a global service ends with the long ID of its node. */
-export function workloadName(workload) {
-  return workload.name.replace(`.${workload.node}`, "");
-}
-
 export function workloadBadge(workload) {
   const isSpecial = ["lost", "stopping"].includes(workload.condition);
   return badge(TONES[workload.condition], isSpecial ? workload.condition : workload.state);
-}
-
-export function workloadMatches(workload) {
-  const { name, id, addresses, condition, error } = workload;
-  const node = state.swarm.byId.get(workload.node);
-  return matches(name, id, addresses, workload.state, condition, error, node?.name, hasProblem(workload) && "problem");
 }
 
 /**
@@ -116,8 +153,8 @@ export function workloadMatches(workload) {
  */
 export function workloadChip(workload, isSmall) {
   const service = state.swarm.byId.get(workload.service);
-  const selected = route().service;
-  const isDimmed = !workloadMatches(workload) || (selected && selected !== workload.service);
+  const selected = state.swarm.byId.get(route().service);
+  const isDimmed = !workloadMatches(workload) || (selected && selected !== service);
 
   const name = workloadName(workload);
   const status = workload.condition === "running" ? workload.state : workload.condition;

@@ -2,23 +2,26 @@
 
 import { h } from "../dom.js";
 import { plural, shortened } from "../format.js";
-import { matches, state } from "../store.js";
-import { badge, empty, isInSelectedStack, panel, policyLabels, row, stackSelector, table } from "./parts.js";
+import { namedServiceMatches } from "../search.js";
+import { state } from "../store.js";
+import { badge, empty, fromFeed, isInSelectedStack, panel, policyLabels, row, stackSelector, table } from "./parts.js";
 
 const TONES = { open: "plain", audited: "warning", enforced: "good", bypassed: "bad" };
 /** The table shows this many. The search selects others. */
 const MAX_ROWS = 200;
 
 export function policiesView() {
-  const { policies, policiesError } = state;
-  if (!policies) return h("p.empty", null, policiesError ?? "Asking the nodes…");
+  return fromFeed("view", "policies", state.policies && policiesContent(state.policies));
+}
 
+function policiesContent(policies) {
   const services = policies.services.filter(isInSelectedStack).filter(serviceMatches);
   return h("div.stack", null, stackSelector(policies.services), nodePanel(policies.nodes), servicePanel(services));
 }
 
-function serviceMatches({ name, mode, pending_nodes }) {
-  return matches(name, mode, pending_nodes, pending_nodes.length > 0 && "pending problem");
+function serviceMatches({ name, mode, enforced, audited, closed_by, pending_nodes }) {
+  const lists = [...Object.entries(enforced), ...Object.entries(audited)].flat();
+  return namedServiceMatches(name, [mode, closed_by, ...lists, ...pending_nodes, pending_nodes.length > 0 && "pending"]);
 }
 
 function nodePanel(nodes) {
@@ -41,6 +44,6 @@ function servicePanel(services) {
 
 function serviceRow({ name, mode, enforced, audited, closed_by, pending_nodes }) {
   const summary = [badge(TONES[mode], mode), closed_by && h("div.muted", null, `network ${closed_by} is closed`)];
-  const pending = pending_nodes.length > 0 ? badge("bad", shortened(pending_nodes.join(", "), 60)) : "–";
+  const pending = pending_nodes.length > 0 ? badge("warning", shortened(pending_nodes.join(", "), 60)) : "–";
   return row(name, name, summary, policyLabels(enforced, "–"), policyLabels(audited, "–"), pending);
 }

@@ -1,8 +1,11 @@
 // The list of services, and the details of one: tasks, errors, update progress and output.
 
 import { h } from "../dom.js";
-import { byName, count, plural, port, time } from "../format.js";
-import { matches, openDetails, state } from "../store.js";
+import { byName, count, plural, port, time, workloadName } from "../format.js";
+import { reportsOf } from "../health.js";
+import { serviceMatches, workloadMatches } from "../search.js";
+import { selectLogTask, state } from "../store.js";
+import { findingList } from "./findings.js";
 import * as parts from "./parts.js";
 
 /** The search finds the tasks that are left out. */
@@ -11,12 +14,13 @@ const MAX_TASK_ROWS = 200;
 const UPDATE_TONES = { completed: "good", updating: "busy", rollback_started: "warning", rollback_completed: "warning" };
 
 export function servicesView() {
-  const rows = state.swarm.services.filter(serviceMatches).map((service) => {
+  const services = state.swarm.services.filter((service) => serviceMatches(service));
+  const rows = services.map((service) => {
     const error = service.workloads.find((workload) => workload.error)?.error;
     return parts.row(
       service.id,
       [parts.serviceLink(service), error && h("p.error", null, error)],
-      h("span.badges", null, parts.replicas(service), service.update?.state !== "completed" && updateBadge(service)),
+      h("span.badges", null, parts.replicas(service), parts.findingBadges(service), service.update?.state !== "completed" && updateBadge(service)),
       service.mode,
       h("span.mono", null, withoutDigest(service.image)),
       h("span.mono", null, service.ports.map(port).join(", ")),
@@ -25,7 +29,7 @@ export function servicesView() {
   });
 
   if (rows.length === 0) return parts.empty("No services. Create one with “swarm-bin service create”.");
-  return h("section.panel", null, parts.table(["Service", "Replicas", "Mode", "Image", "Ports", "Networks"], rows));
+  return h("section.panel.services", null, parts.table(["Service", "Replicas", "Mode", "Image", "Ports", "Networks"], rows));
 }
 
 export function serviceDetails(service) {
@@ -37,17 +41,12 @@ export function serviceDetails(service) {
   return [
     h("div.actions", null, h("span.badges", null, parts.replicas(service), parts.badge("plain", service.mode))),
     parts.facts(["Image", service.image], ["Ports", service.ports.map(port).join(", ")], ["Networks", networks], ["ID", service.id]),
-    tasks && [service.update && updateProgress(service, tasks), h("h3", null, "Tasks"), taskTable(tasks), output(tasks, logs)],
+    findingList(reportsOf(service)),
+    tasks && service.update && updateProgress(service, tasks),
+    h("h3", null, "Tasks"),
+    parts.fromFeed("tasks", "tasks", tasks && taskTable(service, tasks)),
+    output(tasks ?? [], logs),
   ];
-}
-
-function serviceMatches(service) {
-  const errors = service.workloads.map((workload) => workload.error);
-  const vips = Object.values(service.networks).flat();
-  const hasProblem = parts.isShortOfTasks(service) || service.workloads.some(parts.hasProblem);
-
-  const { name, id, image, ports } = service;
-  return matches(name, id, image, ports.map(port), networkNames(service), vips, errors, hasProblem && "problem");
 }
 
 function networkNames(service) {
@@ -75,15 +74,17 @@ function updateProgress(service, tasks) {
 }
 
 /** By name. The earlier tasks of a replica follow its newest one, as in `docker service ps`. */
-function taskTable(tasks) {
-  const matching = tasks.filter(parts.workloadMatches);
-  const sorted = matching.sort((a, b) => (a.name === b.name ? 0 : byName(a, b)));
+function taskTable(service, tasks) {
+  // A service can be found by a finding that no single task has.
+  const matching = tasks.filter(workloadMatches);
+  const shown = matching.length === 0 && serviceMatches(service) ? tasks : matching;
+  const sorted = shown.toSorted((a, b) => (a.name === b.name ? 0 : byName(a, b)));
 
   const rows = sorted.slice(0, MAX_TASK_ROWS).map((task, index) => {
     const isEarlier = task.name === sorted[index - 1]?.name;
     return parts.row(
       task.id,
-      h("span", { class: isEarlier && "muted", title: task.id }, isEarlier && "↳ ", parts.workloadName(task)),
+      h("span", { class: isEarlier && "muted", title: task.id }, isEarlier && "↳ ", workloadName(task)),
       parts.nodeLink(task.node),
       [parts.workloadBadge(task), task.error && h("p.error", null, task.error)],
       h("span.mono", null, task.addresses.join(" ")),
@@ -99,11 +100,11 @@ function taskTable(tasks) {
 }
 
 function output(tasks, logs) {
-  const names = new Map(tasks.map((task) => [task.id, parts.workloadName(task)]));
+  const names = new Map(tasks.map((task) => [task.id, workloadName(task)]));
   const options = tasks.map(({ id }) => h("option", { key: id, value: id }, `${names.get(id)} (${id.slice(0, 6)})`));
   const selector = h(
     "select",
-    { value: state.details.logTask, "aria-label": "Task", onchange: (event) => openDetails(event.target.value) },
+    { value: state.details.logTask, "aria-label": "Task", onchange: (event) => selectLogTask(event.target.value) },
     h("option", { value: "" }, "Newest tasks"),
     options,
   );
@@ -117,11 +118,15 @@ function output(tasks, logs) {
     ),
   );
 
+  const log = logs && [
+    logs.gaps.map((gap) => h("p.muted", null, `Incomplete: ${gap}.`)),
+    h("div.log.mono", { tabindex: 0 }, h("div", null, lines.length > 0 ? lines : "No output.")),
+  ];
+
   return h(
     "section.output",
     null,
     h("header", null, h("h3", null, "Logs"), selector),
-    logs?.gaps.map((gap) => h("p.muted", null, `Incomplete: ${gap}.`)),
-    h("div.log.mono", { tabindex: 0 }, h("div", null, lines?.length > 0 ? lines : logs ? "No output." : "Loading…")),
+    parts.fromFeed("logs", "logs", log),
   );
 }

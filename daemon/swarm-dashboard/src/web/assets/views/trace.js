@@ -1,10 +1,11 @@
 // The form that runs a trace, and the path that it has found.
 
 import { h } from "../dom.js";
-import { capitalised } from "../format.js";
-import { runTrace, state } from "../store.js";
-import { remedy, withCode } from "./findings.js";
-import { badge, facts } from "./parts.js";
+import { capitalised, time } from "../format.js";
+import { matches } from "../search.js";
+import { change, runTrace, state } from "../store.js";
+import { remedy } from "./findings.js";
+import { badge, empty, facts, withCode } from "./parts.js";
 
 const OUTCOMES = {
   ok: { tone: "good", symbol: "✓" },
@@ -17,21 +18,40 @@ const OUTCOMES = {
 const ACRONYMS = { dns: "DNS", vip: "VIP" };
 
 export function traceView() {
-  const { result, error } = state.trace;
+  const { request, result, error } = state.trace;
+  if (!request) return h("div.stack", null, form(), h("div", { role: "status" }));
+
+  const steps = result?.steps.filter(stepMatches);
 
   return h(
     "div.stack",
     null,
     form(),
-    h("div", { role: "status" }, error && h("div.notice.bad", null, withCode(error)), result && path(result)),
-    result && h("ol.steps", null, result.steps.map(stepDetails)),
+    h("div", { role: "status" }, error && h("div.notice.bad", null, withCode(error)), result && path(result, request.at)),
+    result && (steps.length > 0 ? h("ol.steps", null, steps.map(stepDetails)) : empty("")),
   );
 }
 
+function stepMatches(step) {
+  const { node, outcome, configured, observed } = step;
+  return matches(nameOf(step), node, outcome, configured, observed, step.remedy, outcome === "failed" && "problem");
+}
+
 function form() {
-  const { services, nodes } = state.swarm;
+  const services = state.swarm.services.filter((service) => service.workloads.some(isRunning));
+  const nodes = state.swarm.nodes.filter((node) => node.state === "ready");
   const sources = [...services, ...nodes].map((object) => object.name);
-  const destinations = services.flatMap((service) => destinationsOf(service, nodes[0]));
+
+  // Suggest only what the source can reach, or the first source as long as the field is empty.
+  const source = state.trace.source.trim() || sources[0];
+  const resolvable = services.filter((service) => canResolve(source, service));
+
+  // A name without a known port has to be completed, so it comes last.
+  const destinations = [
+    ...resolvable.flatMap(({ name, ports }) => ports.map((port) => `${name}:${port.target}${suffixOf(port)}`)),
+    ...services.flatMap((service) => publishedPorts(service, nodes)),
+    ...resolvable.filter(({ ports }) => ports.length === 0).map(({ name }) => `${name}:`),
+  ];
 
   const onsubmit = (event) => {
     event.preventDefault();
@@ -47,14 +67,29 @@ function form() {
   );
 }
 
-/** Tasks reach a service by its name, and clients at a published port of any node. */
-function destinationsOf({ name, ports }, node) {
-  if (ports.length === 0) return `${name}:`;
+function isRunning(workload) {
+  return workload.condition === "running";
+}
 
-  return ports.flatMap(({ target, published, protocol }) => {
-    const suffix = protocol === "tcp" ? "" : `/${protocol}`;
-    return [`${name}:${target}${suffix}`, `${node.name}:${published}${suffix}`];
-  });
+/** A name resolves only in the service's own networks, not counting ingress, and never on a node. */
+function canResolve(source, service) {
+  const { byId, nodes, servicesByName } = state.swarm;
+  if (nodes.some((node) => node.name === source)) return false;
+
+  const client = servicesByName.get(source);
+  const networks = Object.keys(service.networks).filter((id) => !byId.get(id)?.properties.includes("ingress"));
+  return networks.some((id) => !client || id in client.networks);
+}
+
+function publishedPorts(service, nodes) {
+  // A port in host mode is open only where a task runs.
+  const node = nodes.find(({ id }) => service.workloads.some((workload) => workload.node === id && isRunning(workload)));
+  const ports = node ? service.ports.filter((port) => port.published) : [];
+  return ports.map((port) => `${node.name}:${port.published}${suffixOf(port)}`);
+}
+
+function suffixOf({ protocol }) {
+  return protocol === "tcp" ? "" : `/${protocol}`;
 }
 
 function field(name, label, placeholder, suggestions) {
@@ -67,13 +102,13 @@ function field(name, label, placeholder, suggestions) {
     autocomplete: "off",
     autocapitalize: "none",
     spellcheck: "false",
-    oninput: (event) => (state.trace[name] = event.target.value),
+    oninput: (event) => change({ trace: Object.assign(state.trace, { [name]: event.target.value }) }),
   });
   const options = suggestions.map((value) => h("option", { key: value, value }));
   return h("label", null, label, input, h("datalist", { id: `${name}-suggestions` }, options));
 }
 
-function path({ source, destination, connected, steps }) {
+function path({ source, destination, connected, steps }, at) {
   const hasWarning = steps.some((step) => step.outcome === "warning");
   const success = hasWarning ? badge("warning", "connected, with warnings") : badge("good", "connected");
   const verdict = connected ? success : badge("bad", "not connected");
@@ -86,7 +121,8 @@ function path({ source, destination, connected, steps }) {
     ),
   );
 
-  return h("section.panel", null, h("header", null, h("h2", null, `${source} → ${destination}`), verdict), h("ol.path", null, places));
+  const heading = h("h2", null, `${source} → ${destination}`, h("small.muted", null, ` at ${time(at)}`));
+  return h("section.panel", null, h("header", null, heading, verdict), h("ol.path", null, places));
 }
 
 /** Successive steps on the same node share a box. */
