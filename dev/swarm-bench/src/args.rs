@@ -10,6 +10,7 @@ use swarm_client::table::Table;
 
 use crate::attach::AttachArgs;
 use crate::churn::ChurnArgs;
+use crate::commands::CommandsArgs;
 use crate::compare::CompareArgs;
 use crate::containers::ContainersArgs;
 use crate::error::BenchError;
@@ -59,6 +60,7 @@ enum Command {
     Attach(AttachArgs),
     Containers(ContainersArgs),
     Idle(IdleArgs),
+    Commands(CommandsArgs),
     Compare(CompareArgs),
     #[command(hide = true)]
     BenchLoad(LoadArgs),
@@ -167,6 +169,7 @@ impl Cli {
             (Command::Attach(args), Some(dir)) => args.run(dir, json)?,
             (Command::Containers(args), Some(dir)) => args.run(dir, json)?,
             (Command::Idle(args), Some(dir)) => args.run(dir, json)?,
+            (Command::Commands(args), Some(dir)) => args.run(dir, json)?,
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -8,10 +8,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use clap::CommandFactory as _;
+use clap::CommandFactory;
 use swarm_client::out;
-
-use crate::args::Cli;
 
 /// The environment variable that passes `--swarm-bin` on to the processes of the nodes.
 pub(crate) const EXECUTABLE_VAR: &str = "SWARM_BENCH_EXECUTABLE";
@@ -19,8 +17,8 @@ pub(crate) const EXECUTABLE_VAR: &str = "SWARM_BENCH_EXECUTABLE";
 /// The name of a link through which `swarm-bin` is a CNI plugin.
 pub(crate) const PLUGIN_NAME: &str = "overlay";
 
-/// Whether the command line is one of `swarm-bin`, not of the benchmarks.
-pub(crate) fn is_requested() -> bool {
+/// Whether the command line is one of `swarm-bin`, not of the benchmarks that `Cli` parses.
+pub(crate) fn is_requested<Cli: CommandFactory>() -> bool {
     let program = PathBuf::from(env::args_os().next().unwrap_or_default());
     if program.ends_with(PLUGIN_NAME) {
         return true;

@@ -138,6 +138,10 @@ impl Goal {
         Self::new("failover", 1.0, 0.5),
         Self::new("worker/fsyncs", 10.0, 0.0),
         Self::new("crash_loop/disk/vs_docker", 2.0, 1.0),
+        Self::new("logs/service/5000/vs_docker", 0.9, 0.5),
+        Self::new("logs/service/50000/vs_docker", 0.9, 0.5),
+        Self::new("logs/service_follow/5000/vs_docker", 0.9, 0.5),
+        Self::new("logs/service_follow/50000/vs_docker", 0.9, 0.5),
     ];
 
     const fn new(row: &'static str, must: f64, aim: f64) -> Self {

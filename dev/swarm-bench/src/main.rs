@@ -15,11 +15,12 @@
 //!  report    work per CPU second; ratios are computed within a round (report, rows, goals)
 //! ```
 //!
-//! Nine benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
+//! Ten benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
 //! `nodes` how costs grow with the swarm, `churn` whether anything grows with time,
 //! `faults` what faults of managers cost, `restart` what a replaced daemon costs,
-//! `attach` a job's network, `idle` what an idle node costs, and `containers` services with
-//! images. This program contains their daemon (daemon). `store` embeds nodes instead.
+//! `attach` a job's network, `idle` what an idle node costs, `containers` services with
+//! images, and `commands` everyday commands. This program contains their daemon (daemon).
+//! `store` embeds nodes instead.
 #![forbid(unsafe_code)]
 
 #[cfg(test)]
@@ -29,6 +30,7 @@ extern crate test_harness;
 mod args;
 mod attach;
 mod churn;
+mod commands;
 mod compare;
 mod containers;
 mod daemon;
@@ -70,7 +72,7 @@ use run_benchmark as main;
 
 #[cfg_attr(test, expect(dead_code, reason = "the tests have their own `main`"))]
 fn run_benchmark() -> ExitCode {
-    if daemon::is_requested() {
+    if daemon::is_requested::<args::Cli>() {
         return daemon::run();
     }
 

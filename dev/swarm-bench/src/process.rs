@@ -1,6 +1,6 @@
 //! Processes in network namespaces: other programs, and this program with another subcommand.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -8,6 +8,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 use overlay_lab::Process;
 use overlay_linux::netns::NetNs;
 use swarm_client::system_error::Context as _;
@@ -133,6 +135,28 @@ pub(crate) fn run_to_end(
         name,
         format!("{}: {}", output.status, text.trim()),
     ))
+}
+
+/// The CPU time of a process, including the threads and children that have ended.
+pub(crate) fn cpu_seconds(pid: u32) -> f64 {
+    // `stat` counts in steps of 10 ms, which is too coarse for an idle process.
+    let own = clock_getcpuclockid(Pid::from_raw(pid.cast_signed())).and_then(|clock| clock.now());
+
+    // The children's user and system time are the 14th and 15th fields after the name.
+    let stat = read_proc(pid, "stat");
+    let fields = stat.rsplit(')').next().unwrap_or_default();
+    let ticks: f64 = fields
+        .split_whitespace()
+        .skip(13)
+        .take(2)
+        .filter_map(|field| field.parse::<f64>().ok())
+        .sum();
+    own.map_or(0.0, |time| Duration::from(time).as_secs_f64()) + ticks / 100.0
+}
+
+/// Reads a file of a process in `/proc`. Empty if the process has ended.
+pub(crate) fn read_proc(pid: u32, file: &str) -> String {
+    fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
 }
 
 /// A process that is killed when this value is dropped.

@@ -85,6 +85,21 @@ impl Summary {
     }
 }
 
+/// Takes our result and Docker's for each round. A round in which Docker has consumed nothing has no ratio.
+pub(crate) fn side_by_side(name: &str, unit: &'static str, pairs: Vec<(f64, f64)>) -> Vec<Row> {
+    let ratios = pairs
+        .iter()
+        .map(|(ours, dockers)| ours / dockers)
+        .filter(|ratio| ratio.is_finite())
+        .collect();
+    let (ours, dockers) = pairs.into_iter().unzip();
+
+    let mut rows = Vec::from_iter(Row::new(name, ours, unit));
+    rows.extend(Row::new(format!("{name}/docker"), dockers, unit));
+    rows.extend(Row::new(format!("{name}/vs_docker"), ratios, RATIO));
+    rows
+}
+
 /// A table of the rows that have a goal.
 pub(crate) fn goal_table(rows: impl Iterator<Item = Row>) -> String {
     let rows: Vec<Row> = rows.collect();

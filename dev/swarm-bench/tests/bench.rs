@@ -239,6 +239,28 @@ fn idle_nodes_are_measured_beside_dockers_swarm_mode() {
     assert_eq!(row(&report, "worker/fsyncs")["must"], 10.0);
 }
 
+#[test(variant, root, programs("nsenter"))]
+fn commands_are_measured_beside_dockers_swarm_mode() {
+    for layer in ["base", "docker", "docker-stable", "images"] {
+        runtime_layer(layer);
+    }
+    let report = report("commands --rounds 1 --scales 1");
+
+    for name in [
+        "logs/service_follow/5000/vs_docker",
+        "tasks/list/2/vs_docker",
+        "containers/inspect/2/vs_docker",
+        "create/container/10/vs_docker",
+        "configs/start_task/5/vs_docker",
+        "files/exec/10/vs_docker",
+        "geometric_mean",
+    ] {
+        let row = row(&report, name);
+        assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
+    }
+    assert_eq!(row(&report, "logs/service/5000/vs_docker")["must"], 0.9);
+}
+
 #[test(slow, root, programs("ethtool"))]
 fn an_interrupt_ends_everything() {
     let temp = tempfile::tempdir().unwrap();

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use overlay_lab::Lab;
+use overlay_linux::mount;
 use swarm_client::api::Client;
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::system_error::Context as _;
@@ -25,7 +26,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Where dockerd listens in the directory of the node.
-    pub(crate) const ENGINE_SOCKET: &str = "engine.sock";
+    const ENGINE_SOCKET: &str = "engine.sock";
 
     /// Boots a machine with the address 192.168.99.`number`, and starts dockerd with these archives of `dev/scripts/images`.
     /// `runtimes` is the folder of `dev/scripts/runtimes`, and `engine` a layer in it. `dir` must support overlays.
@@ -95,6 +96,10 @@ impl Machine {
         Ok(client)
     }
 
+    pub(crate) fn engine_socket(&self) -> PathBuf {
+        self.node.dir.join(Self::ENGINE_SOCKET)
+    }
+
     /// The resident memory of our daemon, and the part of it that is not backed by files, in bytes.
     pub(super) fn daemon_memory(&self) -> Option<[f64; 2]> {
         let processes = Processes::read();
@@ -126,6 +131,11 @@ impl Machine {
     }
 }
 
+/// Keeps the disks of all machines in `dir` in memory, because the computer's file system may not support overlays.
+pub(crate) fn mount_disks(dir: &Path) -> Result<(), BenchError> {
+    Ok(mount::tmpfs(dir, DISKS_SIZE).context("mount the disks of the machines")?)
+}
+
 /// Where `dev/scripts/runtimes` puts its output by default.
 pub(crate) fn default_runtimes() -> PathBuf {
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
@@ -155,3 +165,6 @@ pub(crate) fn find_runtimes(chosen: Option<&Path>) -> Result<PathBuf, BenchError
     }
     Ok(dir.canonicalize().context("find the runtimes")?)
 }
+
+/// The limit for the disks of all machines, in bytes.
+const DISKS_SIZE: u64 = 4 << 30;

@@ -6,23 +6,22 @@
 //! ```
 
 pub(crate) mod machine;
-mod swarm;
+pub(crate) mod swarm;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use overlay_lab::{Host, HttpClient, Lab};
-use overlay_linux::mount;
 use serde_json::{Value, json};
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
 use swarm_demo::{DemoError, wait_until};
 
-use self::machine::{Machine, find_runtimes};
+use self::machine::{find_runtimes, mount_disks};
 use self::swarm::{SERVICE, Swarm};
 use crate::error::BenchError;
-use crate::rows::{RATIO, Row};
+use crate::rows::{Row, side_by_side};
 use crate::swarms::{SwarmReport, run_with_swarms};
 
 /// Measures services with images beside Docker's swarm mode; needs root
@@ -138,19 +137,11 @@ impl ContainersArgs {
 
 impl Testbed {
     async fn start(dir: &Path, runtimes: &Path) -> Result<Self, BenchError> {
-        // The computer's file system may not support overlays.
-        mount::tmpfs(dir, DISKS_SIZE).context("mount the disks of the machines")?;
-
+        mount_disks(dir)?;
         let mut lab = Lab::new().map_err(DemoError::from)?;
         let images = ["busybox.tar", "nginx.tar"];
-        let manager = Machine::start(&mut lab, dir, 1, runtimes, "docker", &images).await?;
-        let worker = Machine::start(&mut lab, dir, 2, runtimes, "docker", &images).await?;
-        let ours = Swarm::ours(manager, worker).await?;
-
-        let images = ["busybox.tar"];
-        let manager = Machine::start(&mut lab, dir, 3, runtimes, "docker", &images).await?;
-        let worker = Machine::start(&mut lab, dir, 4, runtimes, "docker", &images).await?;
-        let dockers = Swarm::dockers(manager, worker).await?;
+        let ours = Swarm::ours(&mut lab, dir, runtimes, "docker", &images).await?;
+        let dockers = Swarm::dockers(&mut lab, dir, runtimes, "docker", &["busybox.tar"]).await?;
 
         let address = "192.168.99.10/24".parse();
         let address = address.map_err(|error| BenchError::program("client", error))?;
@@ -180,13 +171,11 @@ impl Testbed {
             }
         }
 
-        let ratios = ours.iter().zip(&dockers).map(|(a, b)| a / b).collect();
-        let rows = [
-            Row::new(name, ours, "s"),
-            Row::new(format!("{name}/docker"), dockers, "s"),
-            Row::new(format!("{name}/vs_docker"), ratios, RATIO),
-        ];
-        Ok(rows.into_iter().flatten().collect())
+        Ok(side_by_side(
+            name,
+            "s",
+            ours.into_iter().zip(dockers).collect(),
+        ))
     }
 
     async fn update_under_load(&self, updates: u16) -> Result<Vec<Row>, BenchError> {
@@ -264,5 +253,3 @@ fn nginx_service(update: u16) -> Value {
 const PUBLISHED_PORT: u16 = 8080;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The limit for the disks of all machines, in bytes.
-const DISKS_SIZE: u64 = 4 << 30;

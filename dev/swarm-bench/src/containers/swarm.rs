@@ -1,8 +1,10 @@
 //! A swarm of two machines, ours or Docker's. Both get the same requests.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use overlay_lab::Lab;
+use serde_json::Value;
 use swarm_client::api::{Client, filters};
 use swarm_client::clock;
 use swarm_demo::{DemoError, wait_until};
@@ -11,54 +13,77 @@ use tokio::time::sleep;
 use super::machine::Machine;
 use crate::error::BenchError;
 use crate::json::{items, number, text};
-use crate::managers::host::{api_error, join_swarm};
+use crate::managers::host::{api_error, init_swarm, join_swarm};
 
-pub(super) struct Swarm {
-    pub(super) manager: Machine,
-    pub(super) worker: Machine,
-    api: Client,
+pub(crate) struct Swarm {
+    pub(crate) manager: Machine,
+    pub(crate) worker: Machine,
+    /// The manager's API.
+    pub(crate) api: Client,
+    is_ours: bool,
 }
 
 impl Swarm {
-    /// Creates a swarm of our daemons.
+    /// Creates a swarm of our daemons on node1 and node2. The parameters are those of [`Machine::start`].
     ///
     /// # Errors
     ///
     /// A daemon did not start, or a request failed.
-    pub(super) async fn ours(manager: Machine, worker: Machine) -> Result<Self, BenchError> {
+    pub(crate) async fn ours(
+        lab: &mut Lab,
+        dir: &Path,
+        runtimes: &Path,
+        engine: &str,
+        images: &[&str],
+    ) -> Result<Self, BenchError> {
+        let manager = Machine::start(lab, dir, 1, runtimes, engine, images).await?;
+        let worker = Machine::start(lab, dir, 2, runtimes, engine, images).await?;
         let api = manager.start_daemon().await?;
         let worker_api = worker.start_daemon().await?;
-        Self::create(manager, worker, api, &worker_api).await
-    }
 
-    /// Creates a swarm of the engines themselves.
-    ///
-    /// # Errors
-    ///
-    /// A request failed.
-    pub(super) async fn dockers(manager: Machine, worker: Machine) -> Result<Self, BenchError> {
-        let api = manager.engine.clone();
-        let worker_api = worker.engine.clone();
-        Self::create(manager, worker, api, &worker_api).await
-    }
-
-    async fn create(
-        manager: Machine,
-        worker: Machine,
-        api: Client,
-        worker_api: &Client,
-    ) -> Result<Self, BenchError> {
-        let body = json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "eth1"});
-        let created = api.post("/swarm/init", &body).await;
-        created.map_err(api_error("swarm init"))?;
-
-        join_swarm(worker_api, &api, manager.node.host.addr(), "Worker").await?;
-
+        init_swarm(&api, false).await?;
+        join_swarm(&worker_api, &api, manager.node.host.addr(), "Worker").await?;
         Ok(Self {
             manager,
             worker,
             api,
+            is_ours: true,
         })
+    }
+
+    /// Creates a swarm of the engines themselves on node3 and node4.
+    ///
+    /// # Errors
+    ///
+    /// An engine did not start, or a request failed.
+    pub(crate) async fn dockers(
+        lab: &mut Lab,
+        dir: &Path,
+        runtimes: &Path,
+        engine: &str,
+        images: &[&str],
+    ) -> Result<Self, BenchError> {
+        let manager = Machine::start(lab, dir, 3, runtimes, engine, images).await?;
+        let worker = Machine::start(lab, dir, 4, runtimes, engine, images).await?;
+        let api = manager.engine.clone();
+
+        init_swarm(&api, false).await?;
+        join_swarm(&worker.engine, &api, manager.node.host.addr(), "Worker").await?;
+        Ok(Self {
+            manager,
+            worker,
+            api,
+            is_ours: false,
+        })
+    }
+
+    /// The socket on which a machine of this swarm serves its users.
+    pub(crate) fn socket(&self, machine: &Machine) -> PathBuf {
+        if self.is_ours {
+            machine.node.socket()
+        } else {
+            machine.engine_socket()
+        }
     }
 
     /// Creates the service [`SERVICE`]. Returns the seconds until all its tasks run.

@@ -20,7 +20,7 @@ use self::usage::{FsyncCounter, Usage};
 use crate::args::parse_seconds;
 use crate::containers::machine::find_runtimes;
 use crate::error::BenchError;
-use crate::rows::{RATIO, Row};
+use crate::rows::{Row, side_by_side};
 use crate::swarms::{SwarmReport, run_with_swarms};
 
 /// Measures the traffic, CPU, disk writes and memory of idle nodes beside Docker's swarm mode; needs root and strace
@@ -189,21 +189,6 @@ fn compare(phase: &str, rounds: &[Round], quantities: &[Quantity]) -> Vec<Row> {
             pairs.collect(),
         ));
     }
-    rows
-}
-
-/// Takes our result and Docker's for each round. A round in which Docker has consumed nothing has no ratio.
-fn side_by_side(name: &str, unit: &'static str, pairs: Vec<(f64, f64)>) -> Vec<Row> {
-    let ratios = pairs
-        .iter()
-        .map(|(ours, dockers)| ours / dockers)
-        .filter(|ratio| ratio.is_finite())
-        .collect();
-    let (ours, dockers) = pairs.into_iter().unzip();
-
-    let mut rows = Vec::from_iter(Row::new(name, ours, unit));
-    rows.extend(Row::new(format!("{name}/docker"), dockers, unit));
-    rows.extend(Row::new(format!("{name}/vs_docker"), ratios, RATIO));
     rows
 }
 

@@ -133,13 +133,13 @@ impl Swarm {
     pub(super) async fn fail_over(&self, lab: &mut Lab, round: u32) -> Result<f64, BenchError> {
         let leader = wait_for_leader(&self.api).await?;
         let follower = if leader == self.measured.node.name {
-            &self.other.node
+            &self.other
         } else {
-            &self.measured.node
+            &self.measured
         };
         let socket = match self.side {
-            Side::Ours => follower.socket(),
-            Side::Docker => follower.dir.join(Machine::ENGINE_SOCKET),
+            Side::Ours => follower.node.socket(),
+            Side::Docker => follower.engine_socket(),
         };
 
         let start = clock::now();

@@ -5,14 +5,13 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use nix::time::clock_getcpuclockid;
-use nix::unistd::Pid;
 use swarm_client::clock;
 use swarm_client::system_error::Context as _;
 use swarm_demo::Processes;
 use test_cluster::SubprocessNode;
 
 use crate::error::BenchError;
+use crate::process::{cpu_seconds, read_proc};
 
 /// The counters of a machine. All but `cpu_seconds` are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -107,30 +106,8 @@ impl FsyncCounter {
     }
 }
 
-/// Includes the threads and children that have ended.
-fn cpu_seconds(pid: u32) -> f64 {
-    // `stat` counts in steps of 10 ms, which is too coarse for an idle process.
-    let own = clock_getcpuclockid(Pid::from_raw(pid.cast_signed())).and_then(|clock| clock.now());
-
-    // The children's user and system time are the 14th and 15th fields after the name.
-    let stat = read_proc(pid, "stat");
-    let fields = stat.rsplit(')').next().unwrap_or_default();
-    let ticks: f64 = fields
-        .split_whitespace()
-        .skip(13)
-        .take(2)
-        .filter_map(|field| field.parse::<f64>().ok())
-        .sum();
-    own.map_or(0.0, |time| Duration::from(time).as_secs_f64()) + ticks / 100.0
-}
-
 fn private_memory(status: &str) -> f64 {
     number_after(status, "RssAnon:") * 1024.0
-}
-
-/// Empty if the process has ended.
-fn read_proc(pid: impl std::fmt::Display, file: &str) -> String {
-    fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
 }
 
 fn number_after(text: &str, label: &str) -> f64 {
