@@ -5,8 +5,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::Value;
 use test_harness::wait_until;
 
@@ -34,7 +32,7 @@ impl<'a> Page<'a> {
 
     /// Restarts the daemon, which changes the token.
     pub fn restart(self) -> Self {
-        Self::replace_daemon(self.cluster, self.node, self.daemon.program_pid())
+        Self::replace_daemon(self.cluster, self.node, self.daemon_pid())
     }
 
     fn replace_daemon(cluster: &'a Cluster, node: usize, pid: u32) -> Self {
@@ -82,9 +80,8 @@ impl<'a> Page<'a> {
         Browser::open_through(&nsenter, &self.url())
     }
 
-    pub fn signal_daemon(&self, signal: Signal) {
-        let pid = i32::try_from(self.daemon.program_pid()).unwrap();
-        kill(Pid::from_raw(pid), signal).unwrap();
+    pub fn daemon_pid(&self) -> u32 {
+        self.daemon.program_pid()
     }
 
     pub fn json(&self, path: &str) -> Value {

@@ -1,6 +1,6 @@
 //! The page agrees with `doctor`, and its search and selections give true answers.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::browser::{Browser, ESCAPE};
 use crate::common::{Cluster, User};
@@ -153,7 +153,7 @@ fn a_removed_service_leaves_no_trace(cluster: &Cluster, browser: &Browser) {
     browser.show("trace");
     browser.wait_for_count(".path", 0);
     let script = "return [...document.querySelectorAll('form input')].map((input) => input.value)";
-    assert_eq!(browser.run(script, &[]), serde_json::json!(["master", ""]));
+    assert_eq!(browser.run(script, &[]), json!(["master", ""]));
 }
 
 fn first_task(cluster: &Cluster, service: &str) -> String {

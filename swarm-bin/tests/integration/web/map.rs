@@ -62,7 +62,7 @@ fn the_map_shows_allowed_and_denied_connections_and_suggests_labels() {
     browser.wait_for_count(".connection-map path.bad", 1);
 
     browser.imitate_phone();
-    browser.assert_fits(".connection-map");
+    browser.assert_fits(".panel");
 
     browser.click("option[value=visitors]");
     cluster.docker(0, "service rm guest").expect_success();

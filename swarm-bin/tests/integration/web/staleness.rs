@@ -1,6 +1,7 @@
 //! The page of a daemon marks what it can no longer vouch for.
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::json;
 
 use super::browser::{Browser, VIEWS};
@@ -34,12 +35,14 @@ fn old_state_is_marked_whatever_has_failed() {
     browser_on_worker.wait_for_text(".connection.plain", "worker node02");
     browser_on_worker.wait_for_count(".bad", 0);
 
-    cluster
-        .session()
-        .swarm_bin("demo-kill node01")
-        .expect_success();
+    let other_manager = cluster.nodes[1].daemon_pid;
+    send_signal(other_manager, Signal::SIGSTOP);
     a_manager_without_a_quorum_has_only_the_last_known_state(&browser);
     browser_on_worker.wait_for_text(".connection.bad", "no leader");
+
+    send_signal(other_manager, Signal::SIGCONT);
+    browser.wait_for_text(".connection.good", "live");
+    browser_on_worker.wait_for_text(".connection.plain", "worker node02");
 
     assert_eq!(browser.errors(), Vec::<String>::new());
     assert_eq!(browser_on_worker.errors(), Vec::<String>::new());
@@ -90,12 +93,12 @@ fn a_frozen_daemon_is_noticed(page: &Page<'_>, browser: &Browser) {
     browser.click(".service-link");
     browser.wait_for_count(".details .log", 1);
 
-    page.signal_daemon(Signal::SIGSTOP);
+    send_signal(page.daemon_pid(), Signal::SIGSTOP);
     browser.wait_for_text(".details .notice", "does not answer");
     browser.wait_for_count(".details.outdated", 1);
     assert_marked(browser);
 
-    page.signal_daemon(Signal::SIGCONT);
+    send_signal(page.daemon_pid(), Signal::SIGCONT);
     browser.wait_for_text(".connection.good", "live");
     browser.wait_for_count(".outdated", 0);
 }
@@ -162,4 +165,8 @@ fn assert_marked(browser: &Browser) {
     browser.wait_for_count(".view.outdated", 1);
     browser.wait_for_count(".total.good", 0);
     assert!(browser.title().starts_with("Last known"));
+}
+
+fn send_signal(pid: u32, signal: Signal) {
+    kill(Pid::from_raw(i32::try_from(pid).unwrap()), signal).unwrap();
 }

@@ -66,7 +66,7 @@ function leaderStaleness() {
 
   const reason =
     overview.membership === "manager"
-      ? `${overview.node} reaches no leader, so it cannot tell what has changed. The managers may have lost their quorum`
+      ? `the manager ${overview.node} reaches no leader, so it cannot tell what has changed. The swarm may have lost its quorum`
       : "no manager answers";
   return { kind: "leader", reason, since: swarmTime(swarm) };
 }

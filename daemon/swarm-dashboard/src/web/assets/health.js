@@ -131,7 +131,7 @@ export function linkTotals() {
  * @returns {Verdict}
  */
 export function verdict() {
-  if (problemCount() > 0) return { tone: "bad", text: "the swarm needs attention" };
+  if (problemCount() > 0) return { tone: "bad", text: "needs attention" };
   if (!state.diagnosis) return { tone: "plain", text: "asking the nodes…" };
   if (!state.diagnosis.isOfSwarm) return { tone: "plain", text: "only this node was checked" };
   if (linkTotals().warning > 0) return { tone: "warning", text: "checking lost probes…" };

@@ -131,10 +131,6 @@ export function reportMatches(report) {
  */
 function termMatches(term, word) {
   if (!term) return false;
-
-  // These two ask for a severity, and must not match a remedy or a name that happens to contain them.
-  if (word === "problem" || word === "note") return term === word;
-
   return typeof term === "string" ? term.toLowerCase().includes(word) : term.id.toLowerCase().startsWith(word);
 }
 

@@ -86,7 +86,7 @@ export function demoNotice() {
   if (off.length === 0) return null;
 
   const text =
-    `The swarm has no leader while ${off.map((host) => host.name).join(" and ")} ${off.length > 1 ? "are" : "is"} off. ` +
+    `The swarm has no leader while ${new Intl.ListFormat("en-GB").format(off.map((host) => host.name))} ${off.length > 1 ? "are" : "is"} off. ` +
     "Tasks on the other nodes keep running and reach each other, but none is replaced. " +
     "A swarm with three managers survives the loss of one: “docker node promote node01 node02”.";
   const buttons = off.map(({ name }) => button({ key: name, class: "primary" }, `Start ${name}`, { action: "power_on", node: name }));

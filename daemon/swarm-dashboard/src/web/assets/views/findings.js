@@ -9,11 +9,12 @@ import { reportMatches } from "../search.js";
 import { feeds, state } from "../store.js";
 import { badge, empty, withCode } from "./parts.js";
 
-/** The number of findings below the nodes and the links. */
+/** The number of findings below the nodes and the links, and in the details of a service. */
 const SUMMARY_LENGTH = 2;
 /** The two ends of a tunnel see the same problem, but each has its own evidence. */
 const MAX_REMEDIES = 2;
 const MAX_REPORTERS = 4;
+const LINK_CAUSES = /^(blocked_|lossy_tunnel|small_path_mtu|node_down|silent_node)/;
 
 export function findingsView() {
   const findings = matchingFindings();
@@ -38,7 +39,12 @@ function withoutFindings() {
 
 /** It is below the view, so that a new finding does not move what the operator is looking at. */
 export function findingsSummary() {
-  const findings = matchingFindings();
+  // Both views that have a summary draw the links, so whatever explains those comes first.
+  const isFirst = (report) => report.severity === "problem" && LINK_CAUSES.test(report.cause);
+  return shortFindingList(matchingFindings().sort((a, b) => isFirst(b) - isFirst(a)));
+}
+
+export function shortFindingList(findings) {
   const more = findings.length - SUMMARY_LENGTH;
 
   return [

@@ -42,7 +42,7 @@ function line(a, b) {
 
   const x = (a.x + b.x) / 2;
   const y = (a.y + b.y) / 2;
-  const label = [h("rect", { x: x - 29, y: y - 10, width: 58, height: 20, rx: 10 }), h("text", { x, y }, text)];
+  const label = [h("rect", { x: x - 33, y: y - 10, width: 66, height: 20, rx: 10 }), h("text", { x, y }, text)];
 
   return h(
     "g.edge",

@@ -35,7 +35,7 @@ export function withCode(text) {
 
 /** Says that `subject` is not current, since when, and why. */
 export function stalenessNotice(subject, { kind, reason, since }) {
-  const age = since === null ? `No ${subject}.` : `Last known ${subject}, from ${time(since)}.`;
+  const age = since === null ? `Cannot load the ${subject}.` : `Last known ${subject}, from ${time(since)}.`;
   const text = h("p", null, h("strong", null, age), " ", withCode(`${capitalised(reason)}.`));
   return h("div.notice.staleness.current", { class: kind === "server" ? "bad" : "warning" }, text);
 }

@@ -5,7 +5,7 @@ import { byName, count, plural, port, time, workloadName } from "../format.js";
 import { reportsOf } from "../health.js";
 import { serviceMatches, workloadMatches } from "../search.js";
 import { selectLogTask, state } from "../store.js";
-import { findingList } from "./findings.js";
+import { shortFindingList } from "./findings.js";
 import * as parts from "./parts.js";
 
 /** The search finds the tasks that are left out. */
@@ -41,7 +41,7 @@ export function serviceDetails(service) {
   return [
     h("div.actions", null, h("span.badges", null, parts.replicas(service), parts.badge("plain", service.mode))),
     parts.facts(["Image", service.image], ["Ports", service.ports.map(port).join(", ")], ["Networks", networks], ["ID", service.id]),
-    findingList(reportsOf(service)),
+    shortFindingList(reportsOf(service)),
     tasks && service.update && updateProgress(service, tasks),
     h("h3", null, "Tasks"),
     parts.fromFeed("tasks", "tasks", tasks && taskTable(service, tasks)),
