@@ -99,16 +99,7 @@ impl SubnetPool {
     /// Sets the prefixes that [`find_free`](Self::find_free) must avoid. They can still be claimed
     /// explicitly.
     pub fn set_exclusions(&mut self, nets: impl IntoIterator<Item = IpNet>) {
-        self.exclusions = Default::default();
-        let [v4, v6] = &mut self.exclusions;
-        for net in nets {
-            let ranges = if matches!(net, IpNet::V4(_)) {
-                &mut *v4
-            } else {
-                &mut *v6
-            };
-            ranges.insert(addr_bits::first(net), addr_bits::last(net));
-        }
+        self.exclusions = ranges_by_version(nets);
     }
 
     /// Marks a subnet as used, ignoring its host bits. Returns `false` if it overlaps one already
@@ -162,6 +153,9 @@ impl SubnetPool {
         len: Option<u8>,
         avoid: &[IpNet],
     ) -> Option<IpNet> {
+        // Merging adjacent prefixes lets the search skip a whole run of them in one step.
+        let avoid = &ranges_by_version(avoid.iter().copied());
+
         // The bitmap only has entries for subnets of the pool's default length.
         self.pools
             .iter()
@@ -218,7 +212,7 @@ impl SubnetPool {
         rebuilt == self.pools
     }
 
-    fn find_free_in_bitmap(&self, pool: &Pool, avoid: &[IpNet]) -> Option<IpNet> {
+    fn find_free_in_bitmap(&self, pool: &Pool, avoid: &[Ranges; 2]) -> Option<IpNet> {
         let mut index = pool.blocked.next_absent(0)?;
         loop {
             let candidate = pool.subnet(index);
@@ -233,7 +227,7 @@ impl SubnetPool {
         }
     }
 
-    fn find_free_of_length(&self, base: IpNet, len: u8, avoid: &[IpNet]) -> Option<IpNet> {
+    fn find_free_of_length(&self, base: IpNet, len: u8, avoid: &[Ranges; 2]) -> Option<IpNet> {
         if len < base.prefix_len() || len > base.max_prefix_len() {
             return None;
         }
@@ -254,25 +248,31 @@ impl SubnetPool {
     }
 
     /// The last address of an exclusion that overlaps the candidate.
-    fn end_of_exclusion(&self, candidate: IpNet, avoid: &[IpNet]) -> Option<u128> {
-        let [v4, v6] = &self.exclusions;
-        let ranges = if matches!(candidate, IpNet::V4(_)) {
-            v4
-        } else {
-            v6
-        };
-
-        let first = addr_bits::first(candidate);
-        let last = addr_bits::last(candidate);
-        if let Some(end) = ranges.end_of_overlap(first, last) {
-            return Some(end);
-        }
-
-        let avoided = avoid
-            .iter()
-            .find(|net| addr_bits::overlap(candidate, **net))?;
-        Some(addr_bits::last(*avoided))
+    fn end_of_exclusion(&self, candidate: IpNet, avoid: &[Ranges; 2]) -> Option<u128> {
+        [&self.exclusions, avoid].into_iter().find_map(|[v4, v6]| {
+            let ranges = if matches!(candidate, IpNet::V4(_)) {
+                v4
+            } else {
+                v6
+            };
+            ranges.end_of_overlap(addr_bits::first(candidate), addr_bits::last(candidate))
+        })
     }
+}
+
+/// The address ranges of the IPv4 prefixes, and those of the IPv6 prefixes.
+fn ranges_by_version(nets: impl IntoIterator<Item = IpNet>) -> [Ranges; 2] {
+    let mut v4 = Ranges::default();
+    let mut v6 = Ranges::default();
+    for net in nets {
+        let ranges = if matches!(net, IpNet::V4(_)) {
+            &mut v4
+        } else {
+            &mut v6
+        };
+        ranges.insert(addr_bits::first(net), addr_bits::last(net));
+    }
+    [v4, v6]
 }
 
 impl PartialEq for SubnetPool {
