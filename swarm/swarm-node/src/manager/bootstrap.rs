@@ -105,6 +105,7 @@ async fn store_cluster(
         ingress,
     };
 
+    manager.read(|state| state.check_limits(&init_cluster))?;
     manager.propose(init_cluster).await?;
     manager.propose(set_manager).await?;
     Ok(())

@@ -46,6 +46,7 @@ impl Manager {
         worker: &Worker,
         operation: Operation,
     ) -> Result<Reply, RequestError> {
+        self.read(|state| state.check_limits(&operation))?;
         self.wait_for_temporary_states(worker, &operation).await?;
 
         let unlock_key = autolock::unlock_key(self);

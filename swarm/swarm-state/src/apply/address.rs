@@ -342,7 +342,8 @@ pub(super) struct TaskNetwork {
 /// the routing mesh.
 pub(super) fn task_networks(state: &State, service: &Service) -> Vec<TaskNetwork> {
     let mut networks = Vec::new();
-    if service.spec.endpoint().has_ingress_ports()
+    if let Some(endpoint) = &service.spec.endpoint_spec
+        && endpoint.has_ingress_ports()
         && let Some(ingress) = state.ingress()
     {
         networks.push(TaskNetwork {
@@ -351,14 +352,14 @@ pub(super) fn task_networks(state: &State, service: &Service) -> Vec<TaskNetwork
         });
     }
 
+    let mut seen: BTreeSet<NetworkId> = networks.iter().map(|network| network.id).collect();
     for target in service.spec.task_networks() {
         // This skips the target `host`, which is not an overlay network.
         let Ok(id) = target.target.parse::<NetworkId>() else {
             continue;
         };
 
-        let is_duplicate = networks.iter().any(|network| network.id == id);
-        if state.networks.contains_key(&id) && !is_duplicate {
+        if state.networks.contains_key(&id) && seen.insert(id) {
             networks.push(TaskNetwork {
                 id,
                 aliases: target.aliases.clone(),

@@ -13,6 +13,7 @@ mod generic_resources;
 mod grow;
 mod ingress_keys;
 mod keys;
+mod limits;
 mod members;
 mod names;
 mod network;
@@ -43,6 +44,7 @@ use crate::{
 pub(crate) use address::{
     network_key, node_key, node_owner, task_and_node_requests, task_owner, task_requests, vip_owner,
 };
+pub(crate) use limits::MAX_SWARM_TASKS;
 pub(crate) use ports::DYNAMIC_PORTS;
 pub(crate) use reservation::GrantsVersion;
 

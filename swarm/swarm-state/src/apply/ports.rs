@@ -75,6 +75,12 @@ impl State {
         let runs_everywhere = matches!(spec.mode, ServiceMode::Global { .. })
             && placement.is_none_or(|placement| placement.constraints.is_empty());
 
+        let own_ports: BTreeSet<_> = before
+            .ports
+            .iter()
+            .map(|own| (own.mode(), own.protocol(), own.published_port))
+            .collect();
+
         for port in &spec.endpoint().ports {
             let protocol = port.protocol();
             let number = port.published_port;
@@ -82,10 +88,7 @@ impl State {
                 continue;
             }
 
-            let is_own = before.ports.iter().any(|own| {
-                own.mode() == port.mode()
-                    && (own.protocol(), own.published_port) == (protocol, number)
-            });
+            let is_own = own_ports.contains(&(port.mode(), protocol, number));
             if !is_own && let Some(holder) = self.host_port_user(protocol, number) {
                 return Err(invalid_argument(format!(
                     "port '{number}' is already in use by {} as a host port; publish another one, or stop that workload first",

@@ -12,7 +12,8 @@ use crate::object::{JobStatus, Meta, Service, ServiceEndpoint, UpdateState, Upda
 use crate::spec::{EndpointMode, LbPolicy, NetworkTarget, PublishMode, PublishOn, ServiceSpec};
 use crate::table::Key;
 use crate::{
-    Change, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, ServiceId, State,
+    Change, ClusterVersion, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind,
+    ServiceId, State,
 };
 
 impl State {
@@ -205,6 +206,11 @@ impl State {
         mut service: Service,
         spec: &ServiceSpec,
     ) -> Result<(), RequestError> {
+        // The check before the proposal sees neither concurrent requests nor automatic rollbacks.
+        if self.has_reached(ClusterVersion::V0_4) {
+            self.check_task_limits(service.id, spec)?;
+        }
+
         let endpoint = spec.endpoint();
         self.check_template(spec)?;
         self.check_ports(service.id, &endpoint)?;
@@ -356,7 +362,7 @@ impl State {
         Ok(spec)
     }
 
-    fn target_network(&self, target: &NetworkTarget) -> Result<NetworkId, RequestError> {
+    pub(super) fn target_network(&self, target: &NetworkTarget) -> Result<NetworkId, RequestError> {
         if let Some(network) = self.engine_network(&target.target) {
             return Ok(network.id);
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::builder::PlanBuilder;
 use super::restart::{has_given_up, is_filled};
 use super::service_tasks::ServiceWithTasks;
+use crate::apply::MAX_SWARM_TASKS;
 use crate::object::{Service, Task, TaskSlot, TaskState};
 use crate::spec::{ReplicatedJobMode, ServiceMode, UpdateOrder};
 use crate::{NodeId, State, Timestamp};
@@ -40,7 +41,9 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
 
     let count = u64::try_from(filled_slots.len()).unwrap_or(u64::MAX);
     if count <= replicas {
-        let missing = usize::try_from(replicas - count).unwrap_or(usize::MAX);
+        // Version 0.3 stored any number, which must not use up the managers' memory.
+        let missing = replicas.min(MAX_SWARM_TASKS).saturating_sub(count);
+        let missing = usize::try_from(missing).unwrap_or(usize::MAX);
 
         // Slots with data come first even if their numbers have gaps, because volumes can be named after them.
         let others = (1..=replicas).filter(|slot| !with_data.contains_key(slot));
@@ -158,7 +161,7 @@ fn run_job(
         .values()
         .filter(|tasks| tasks.iter().any(|task| task.is_live()))
         .count();
-    let available = usize::try_from(max_concurrent)
+    let available = usize::try_from(max_concurrent.min(MAX_SWARM_TASKS))
         .unwrap_or(usize::MAX)
         .saturating_sub(running);
 

@@ -38,6 +38,7 @@ mod jobs;
 mod keys;
 mod lb_policy;
 mod leader;
+mod limits;
 mod liveness;
 mod local_data;
 mod migrated;
