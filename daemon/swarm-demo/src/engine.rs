@@ -61,10 +61,7 @@ impl DemoEngine {
         match status.failure.take() {
             Some(reason) if *choice == EngineChoice::Auto => Ok(Self::Absent(reason)),
             Some(reason) => Err(DemoError::Engine { reason }),
-            None => {
-                status.socket = std::path::absolute(&status.socket).context("find the engine")?;
-                Ok(Self::Works(Box::new(status)))
-            }
+            None => Ok(Self::Works(Box::new(status))),
         }
     }
 

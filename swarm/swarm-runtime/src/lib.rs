@@ -54,8 +54,9 @@ mod user;
 pub use catalog::{Catalog, Program};
 pub use cleanup::remove_task_files;
 pub use engine::{
-    EngineChoice, EngineConfig, EngineRuntime, EtcDir, HeldNamespace, InitialNetwork, check_spec,
-    network_holder_name, remove_default_route, requested_mount_source, restore_forwarding,
+    EngineChoice, EngineChoiceError, EngineConfig, EngineRuntime, EtcDir, HeldNamespace,
+    InitialNetwork, check_spec, network_holder_name, remove_default_route, requested_mount_source,
+    restore_forwarding,
 };
 pub use functions::FunctionRuntime;
 #[doc(no_inline)]

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     io,
+    os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
     str::FromStr,
     time::Duration,
@@ -15,7 +16,7 @@ use swarm_io::engine::{ApiVersion, Client, EngineError};
 use crate::status::EngineStatus;
 
 /// Which container engine to use. Parses from `auto`, `none`, or a socket path with or without
-/// `unix://`.
+/// `unix://`. The engine may start later, so an absolute path need not exist yet.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum EngineChoice {
@@ -27,6 +28,15 @@ pub enum EngineChoice {
     /// The engine at this unix socket.
     Socket(PathBuf),
 }
+
+/// The text is not an [`EngineChoice`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error(
+    "expected auto, none, or the absolute path of the engine's unix socket, such as /run/docker.sock or \
+     /run/podman/podman.sock"
+)]
+#[non_exhaustive]
+pub struct EngineChoiceError;
 
 /// An engine and its last known state.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -68,14 +78,24 @@ impl EngineChoice {
 }
 
 impl FromStr for EngineChoice {
-    type Err = !;
+    type Err = EngineChoiceError;
 
-    fn from_str(text: &str) -> Result<Self, !> {
-        Ok(match text {
-            "auto" => Self::Auto,
-            "none" => Self::None,
-            _ => Self::Socket(text.strip_prefix("unix://").unwrap_or(text).into()),
-        })
+    fn from_str(text: &str) -> Result<Self, EngineChoiceError> {
+        let path = match text {
+            "auto" => return Ok(Self::Auto),
+            "none" => return Ok(Self::None),
+            _ => Path::new(text.strip_prefix("unix://").unwrap_or(text)),
+        };
+
+        // Words such as `podman` and URLs are relative paths too, and /usr/bin/docker is an absolute one.
+        let is_socket = path
+            .metadata()
+            .is_ok_and(|file| file.file_type().is_socket());
+        if is_socket || (path.is_absolute() && !path.is_file()) {
+            let path = std::path::absolute(path).map_err(|_| EngineChoiceError)?;
+            return Ok(Self::Socket(path));
+        }
+        Err(EngineChoiceError)
     }
 }
 
@@ -207,3 +227,44 @@ const NEWEST_VERSION: ApiVersion = ApiVersion(52);
 const PODMAN: &str = "Podman";
 const NOT_AN_ENGINE: &str =
     "this is a swarm daemon, not a container engine; use the socket of dockerd or Podman";
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[test]
+    fn only_what_is_or_can_become_a_socket_is_an_engine() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("engine.sock");
+        let _listener = UnixListener::bind(&socket).unwrap();
+        let to_root = "../".repeat(std::env::current_dir().unwrap().components().count());
+
+        for text in [
+            "auto",
+            "none",
+            "/run/starts-later.sock",
+            "unix:///run/starts-later.sock",
+            &format!("{to_root}{}", socket.display()),
+        ] {
+            assert!(text.parse::<EngineChoice>().is_ok(), "{text}");
+        }
+        for text in [
+            "",
+            "podman",
+            "docker",
+            "None",
+            "tcp://127.0.0.1:2375",
+            "unix://run/docker.sock",
+            "./missing.sock",
+            "/proc/self/exe",
+        ] {
+            assert_eq!(
+                text.parse::<EngineChoice>(),
+                Err(EngineChoiceError),
+                "{text}"
+            );
+        }
+    }
+}

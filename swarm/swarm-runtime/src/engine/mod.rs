@@ -53,7 +53,7 @@ mod temporary;
 mod tests;
 
 pub use config::EngineConfig;
-pub use discovery::EngineChoice;
+pub use discovery::{EngineChoice, EngineChoiceError};
 pub use held_namespace::{HeldNamespace, InitialNetwork, remove_default_route};
 pub use options::check_spec;
 pub use own_mounts::{EtcDir, requested_mount_source};
