@@ -63,6 +63,8 @@ pub enum Cause {
     TooManyOpenFiles,
     /// Another machine answers ARP or neighbour discovery for an address of the host.
     DuplicateAddress,
+    /// A published port is limited to interfaces or addresses that the host does not have.
+    UnknownInterface,
 }
 
 impl<C> Finding<C> {

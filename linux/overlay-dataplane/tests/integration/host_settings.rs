@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use overlay_dataplane::{NetNs, Protocol, PublishOn, Service};
+use overlay_dataplane::{Cause, NetNs, Protocol, PublishOn, Service, Severity};
 use overlay_linux::{conntrack::Conntrack, firewall::Firewall, link::IpVersion};
 use test_harness::wait_until;
 
@@ -49,6 +49,57 @@ fn the_nat_rules_of_the_host_come_first() {
     assert_eq!(ask(&cluster.client, ip("192.0.2.10"), 8080), None);
     expect("vm 192.0.2.99", || {
         ask(&cluster.client, ip("192.0.2.200"), 8080)
+    });
+}
+
+#[test(slow, namespaces)]
+fn ports_that_are_limited_to_what_the_host_lacks_are_reported() {
+    let cluster = Cluster::new(2);
+    let set_limits = |entries: &[&str]| {
+        for (entry, port) in entries.iter().zip(8080_u16..) {
+            let mut publish_on = PublishOn::default();
+            match entry.parse() {
+                Ok(network) => publish_on.networks.insert(network),
+                Err(_) => publish_on.interfaces.insert((*entry).to_owned()),
+            };
+
+            let mut limited = Service::new(port.to_string()).with_port(Protocol::Tcp, port, 80);
+            limited.publish_on = Some(publish_on);
+            cluster.update_all(|state| state.set_service(port.to_string(), limited.clone()));
+        }
+    };
+    let reported = || {
+        let mut findings = cluster.planes[0].findings();
+        findings.retain(|finding| finding.cause == Cause::UnknownInterface);
+        findings.sort_by_key(|finding| finding.object.clone());
+        Vec::from_iter(
+            findings
+                .into_iter()
+                .map(|finding| (finding.object, finding.severity)),
+        )
+    };
+
+    set_limits(&[
+        "ETH1",
+        "eth7",
+        "203.0.113.0/24",
+        "eth1",
+        "lo",
+        "192.0.2.0/24",
+        "127.0.0.1/32",
+    ]);
+    let expected = [
+        ("203.0.113.0/24".to_owned(), Severity::Problem),
+        ("ETH1".to_owned(), Severity::Problem),
+        ("eth7".to_owned(), Severity::Note),
+    ];
+    wait_until("the ports are reported", Duration::from_secs(30), || {
+        reported() == expected
+    });
+
+    set_limits(&["eth1"; 3]);
+    wait_until("the findings end", Duration::from_secs(30), || {
+        reported().is_empty()
     });
 }
 

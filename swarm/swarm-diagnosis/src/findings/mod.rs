@@ -137,6 +137,8 @@ pub enum Cause {
     BypassedPolicy,
     /// The host ports of containers do not work with the CNI configuration that they use.
     CniConfiguration,
+    /// A published port is limited to interfaces or addresses that the host does not have.
+    UnknownInterface,
     /// A node with a newer version reported a cause that this version does not have.
     #[serde(other)]
     Other,
@@ -158,6 +160,7 @@ pub(crate) fn from_data_plane(finding: overlay_dataplane::Finding) -> Finding {
         DataPlaneCause::FullNeighbourTable => Cause::FullNeighbourTable,
         DataPlaneCause::TooManyOpenFiles => Cause::TooManyOpenFiles,
         DataPlaneCause::DuplicateAddress => Cause::DuplicateAddress,
+        DataPlaneCause::UnknownInterface => Cause::UnknownInterface,
         // The enum is non-exhaustive. Clippy rejects this arm as soon as it matches a known cause.
         _ => Cause::DataPlaneFailure,
     })

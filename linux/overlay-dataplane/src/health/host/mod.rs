@@ -6,6 +6,7 @@ mod closed_ports;
 mod docker_bridge;
 mod firewall;
 mod kernel_tables;
+mod limited_ports;
 mod open_files;
 mod private_ranges;
 mod rule_file;
@@ -78,6 +79,7 @@ impl HostChecks {
 
         if let Some(topology) = topology {
             problems.full_workloads = self.workload_tables.examine(topology);
+            problems.findings.extend(limited_ports::examine(topology));
             self.examine_network(topology, &mut problems);
         }
 
