@@ -21,6 +21,8 @@ pub struct EndpointSpec {
     pub extra: Extra,
 }
 
+impl super::Field for EndpointSpec {}
+
 impl EndpointSpec {
     /// The mode, with Docker's default.
     pub fn mode(&self) -> EndpointMode {
@@ -68,6 +70,8 @@ pub struct PortConfig {
     #[serde(flatten)]
     pub extra: Extra,
 }
+
+impl super::Field for PortConfig {}
 
 impl PortConfig {
     /// The protocol, with Docker's default.

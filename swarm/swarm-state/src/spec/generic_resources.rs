@@ -30,6 +30,8 @@ pub enum GenericResource {
     },
 }
 
+impl super::Field for Vec<GenericResource> {}
+
 impl GenericResource {
     /// The environment variables that tell a task what it has been given, in Docker's format.
     pub fn environment(granted: &[Self]) -> Vec<String> {

@@ -28,6 +28,8 @@ macro_rules! keywords {
             }
         }
 
+        impl $crate::spec::Field for $name {}
+
         impl Default for $name {
             fn default() -> Self {
                 [$(Self::$variant,)*][0]

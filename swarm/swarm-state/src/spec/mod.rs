@@ -48,6 +48,7 @@ pub use health_check::HealthCheck;
 pub use keyword::KeywordError;
 pub(crate) use keyword::keywords;
 pub use lb_policy::{LbPolicy, LbPolicyError};
+pub use lenient::Field;
 pub(crate) use lenient::is_default;
 pub use mount::{BindOptions, Driver, ImageOptions, Mount, MountKind, TmpfsOptions, VolumeOptions};
 pub use network::{
@@ -97,6 +98,8 @@ pub type Extra = serde_json::Map<String, serde_json::Value>;
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Nanos(pub i64);
+
+impl Field for Nanos {}
 
 impl Nanos {
     /// Whole seconds; saturates.

@@ -31,6 +31,8 @@ pub struct NodeSpec {
     pub extra: Extra,
 }
 
+impl super::Field for NodeSpec {}
+
 /// What a node reports about itself. Unlike a specification, it keeps no unknown fields.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -69,6 +71,8 @@ pub struct NodeDescription {
     pub tls_info: Option<TlsInfo>,
 }
 
+impl super::Field for NodeDescription {}
+
 /// Docker or Podman on a node.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -97,6 +101,8 @@ pub struct TlsInfo {
     #[serde(deserialize_with = "nullable")]
     pub cert_issuer_public_key: String,
 }
+
+impl super::Field for TlsInfo {}
 
 /// The program that runs the tasks of a node.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]

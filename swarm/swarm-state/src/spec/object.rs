@@ -1,12 +1,14 @@
 //! Types for JSON objects that other programs own, and that must pass through us unchanged.
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use std::fmt;
+use std::marker::PhantomData;
+
+use serde::de::{DeserializeSeed, Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
-use serde_json::Value;
+use serde::{Deserializer, Serialize};
 
 use super::Extra;
-use super::lenient::is_default;
+use super::lenient::{Field, Lenient, is_default};
 
 /// Declares objects of the Engine API by the fields that we use.
 ///
@@ -50,21 +52,30 @@ macro_rules! api_objects {
             $vis rest: $crate::spec::Rest,
         }
 
-        impl $name {
-            // This is not generic, so it is compiled once, however many crates read the type.
-            fn from_fields(fields: $crate::spec::Extra) -> Result<Self, String> {
-                let mut reader = $crate::spec::object::Reader::new(fields, &[$($key),*]);
-                Ok(Self {
-                    $($field: reader.field($key)?,)*
-                    rest: reader.finish(),
-                })
+        impl $crate::spec::object::Object for $name {
+            const KEYS: &'static [&'static str] = &[$($key),*];
+
+            fn rest_mut(&mut self) -> &mut $crate::spec::Rest {
+                &mut self.rest
+            }
+
+            fn read_field<'de, A: serde::de::MapAccess<'de>>(
+                &mut self,
+                key: &str,
+                map: &mut A,
+            ) -> Result<Option<$crate::spec::object::Empty>, A::Error> {
+                match key {
+                    $($key => $crate::spec::object::read_value(map, &mut self.$field),)*
+                    _ => Err(serde::de::Error::unknown_field(key, Self::KEYS)),
+                }
             }
         }
 
+        impl $crate::spec::Field for $name {}
+
         impl<'de> serde::Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                let fields = serde::Deserialize::deserialize(deserializer)?;
-                Self::from_fields(fields).map_err(serde::de::Error::custom)
+                $crate::spec::object::read(deserializer)
             }
         }
 
@@ -98,9 +109,34 @@ pub enum Empty {
     Zero,
 }
 
-/// Takes an object apart for [`api_objects!`].
-#[derive(Debug)]
-pub struct Reader(Rest);
+/// What [`api_objects!`] tells [`read`] about a type.
+pub trait Object: Default {
+    /// The names of the declared fields.
+    const KEYS: &'static [&'static str];
+
+    /// The object's `rest`.
+    fn rest_mut(&mut self) -> &mut Rest;
+
+    /// Calls [`read_value`] for the field with this name.
+    ///
+    /// # Errors
+    /// The value has the wrong type.
+    fn read_field<'de, A: MapAccess<'de>>(
+        &mut self,
+        key: &str,
+        map: &mut A,
+    ) -> Result<Option<Empty>, A::Error>;
+}
+
+struct ObjectVisitor<T>(PhantomData<T>);
+
+/// Looks a name up among the declared ones, without copying it.
+struct KeyVisitor(&'static [&'static str]);
+
+enum Key {
+    Declared { position: usize, name: &'static str },
+    Unknown(String),
+}
 
 /// Puts an object together for [`api_objects!`].
 #[derive(Debug)]
@@ -132,49 +168,84 @@ impl From<Extra> for Rest {
     }
 }
 
-impl Reader {
-    /// Keeps one spelling of each of the `keys`, so that an engine cannot act on a value that we have not seen.
-    pub fn new(mut fields: Extra, keys: &[&str]) -> Self {
-        let mut respelt = Vec::new();
-        fields.retain(
-            |name, value| match keys.iter().find(|key| key.eq_ignore_ascii_case(name)) {
-                Some(key) if key != name => {
-                    respelt.push((*key, value.take()));
-                    false
+/// Reads an object in one pass. Of several spellings of a name, the last one counts and no other is kept, so that an
+/// engine cannot act on a value that we have not seen.
+///
+/// # Errors
+/// A value has the wrong type. The message names the field.
+pub fn read<'de, T: Object, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+    deserializer.deserialize_map(ObjectVisitor(PhantomData))
+}
+
+/// Reads the next value into `field`, and returns its form if it is empty.
+///
+/// # Errors
+/// The value has the wrong type.
+pub fn read_value<'de, T: Field + Default + PartialEq, A: MapAccess<'de>>(
+    map: &mut A,
+    field: &mut T,
+) -> Result<Option<Empty>, A::Error> {
+    let Some(Lenient(value)) = map.next_value()? else {
+        *field = T::default();
+        return Ok(Some(Empty::Null));
+    };
+    *field = value;
+    Ok(is_default(field).then_some(Empty::Zero))
+}
+
+impl<'de, T: Object> Visitor<'de> for ObjectVisitor<T> {
+    type Value = T;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<T, A::Error> {
+        let mut object = T::default();
+        let mut forms = vec![Some(Empty::Omitted); T::KEYS.len()];
+
+        while let Some(key) = map.next_key_seed(KeyVisitor(T::KEYS))? {
+            match key {
+                Key::Declared { position, name } => {
+                    let read = object.read_field(name, &mut map);
+                    let form = read.map_err(|error| Error::custom(format!("{name}: {error}")))?;
+                    if let Some(slot) = forms.get_mut(position) {
+                        *slot = form;
+                    }
                 }
-                Some(_) | None => true,
-            },
-        );
-
-        for (key, value) in respelt {
-            fields.entry(key).or_insert(value);
+                Key::Unknown(name) => {
+                    object.rest_mut().unknown.insert(name, map.next_value()?);
+                }
+            }
         }
-        Self(fields.into())
+
+        object.rest_mut().forms = forms;
+        Ok(object)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for KeyVisitor {
+    type Value = Key;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Key, D::Error> {
+        deserializer.deserialize_str(self)
+    }
+}
+
+impl Visitor<'_> for KeyVisitor {
+    type Value = Key;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("the name of a field")
     }
 
-    /// Reads the next field.
-    ///
-    /// # Errors
-    /// The value has the wrong type. The message names the field.
-    pub fn field<T: DeserializeOwned + Default + PartialEq>(
-        &mut self,
-        key: &str,
-    ) -> Result<T, String> {
-        let (value, form) = match self.0.unknown.remove(key) {
-            None => (T::default(), Empty::Omitted),
-            Some(Value::Null) => (T::default(), Empty::Null),
-            Some(json) => match parse(&json) {
-                Ok(value) => (value, Empty::Zero),
-                Err(error) => return Err(format!("{key}: {error}")),
-            },
-        };
-        self.0.forms.push(is_default(&value).then_some(form));
-        Ok(value)
-    }
-
-    /// Returns what is left.
-    pub fn finish(self) -> Rest {
-        self.0
+    fn visit_str<E: Error>(self, text: &str) -> Result<Key, E> {
+        let mut declared = self.0.iter().copied().enumerate();
+        let found = declared.find(|(_, name)| name.eq_ignore_ascii_case(text));
+        Ok(match found {
+            Some((position, name)) => Key::Declared { position, name },
+            None => Key::Unknown(text.to_owned()),
+        })
     }
 }
 
@@ -214,47 +285,5 @@ impl<'a, M: SerializeMap> Writer<'a, M> {
             self.map.serialize_entry(key, value)?;
         }
         self.map.end()
-    }
-}
-
-fn parse<T: DeserializeOwned>(json: &Value) -> Result<T, serde_json::Error> {
-    let result = T::deserialize(json);
-    if result.is_err() {
-        for equivalent in equivalents(json) {
-            if let Ok(value) = T::deserialize(&equivalent) {
-                return Ok(value);
-            }
-        }
-    }
-    result
-}
-
-/// What Docker may mean by a value that does not fit our type as it stands.
-fn equivalents(json: &Value) -> Vec<Value> {
-    // Go reads `null` in a list or a map as an empty string or object.
-    let zeros = [Value::from(""), Extra::new().into()];
-    let or_zero = |item: &Value, zero: &Value| if item.is_null() { zero } else { item }.clone();
-
-    match json {
-        // Go's zero time lies outside the range of a `Timestamp`, so it becomes ours.
-        Value::String(text) if text == "0001-01-01T00:00:00Z" => {
-            vec!["1970-01-01T00:00:00Z".into()]
-        }
-        // Fields such as `Cmd` take a single word in place of a list.
-        Value::String(_) => vec![vec![json.clone()].into()],
-        Value::Array(items) if items.iter().any(Value::is_null) => zeros
-            .map(|zero| items.iter().map(|item| or_zero(item, &zero)).collect())
-            .into(),
-        Value::Object(fields) if fields.values().any(Value::is_null) => zeros
-            .map(|zero| {
-                fields
-                    .iter()
-                    .map(|(key, item)| (key, or_zero(item, &zero)))
-                    .collect()
-            })
-            .into(),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
-            Vec::new()
-        }
     }
 }

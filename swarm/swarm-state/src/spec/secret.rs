@@ -34,6 +34,8 @@ pub struct SecretSpec {
     pub extra: Extra,
 }
 
+impl super::Field for SecretSpec {}
+
 impl fmt::Debug for SecretSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SecretSpec")
@@ -76,3 +78,5 @@ pub struct ConfigSpec {
     #[serde(flatten)]
     pub extra: Extra,
 }
+
+impl super::Field for ConfigSpec {}

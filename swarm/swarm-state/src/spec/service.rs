@@ -54,6 +54,8 @@ pub struct ServiceSpec {
     pub extra: Extra,
 }
 
+impl super::Field for ServiceSpec {}
+
 impl ServiceSpec {
     /// Whether a stored specification, which gives its networks by their ids, has this network.
     pub fn is_in_network(&self, network: NetworkId) -> bool {

@@ -42,6 +42,8 @@ pub struct SwarmSpec {
     pub extra: Extra,
 }
 
+impl super::Field for SwarmSpec {}
+
 impl SwarmSpec {
     /// Replaces absent and zero values by Docker's defaults.
     #[must_use]

@@ -54,6 +54,8 @@ pub struct TaskSpec {
     pub extra: Extra,
 }
 
+impl super::Field for TaskSpec {}
+
 api_objects! {
     /// A standalone container in the list of tasks.
     pub struct NetworkAttachmentSpec {
