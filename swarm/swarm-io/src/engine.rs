@@ -1,19 +1,30 @@
 //! The client for the API of Docker or Podman. Each request has its own connection and timeout.
 
-use std::{error::Error, fmt, future::pending, io, path::PathBuf, time::Duration};
+use std::{
+    error::Error,
+    fmt,
+    future::poll_fn,
+    io,
+    path::PathBuf,
+    pin::{Pin, pin},
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::{BoxFuture, Fuse, FutureExt};
+use futures_util::future::{BoxFuture, Fuse, FusedFuture, FutureExt};
 use http_body_util::{BodyExt, Full};
 use hyper::{
     Method, Response, StatusCode,
-    body::{Body, Incoming},
+    body::{Body, Frame, Incoming, SizeHint},
     client::conn::http1,
     header,
 };
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{net::UnixStream, time::timeout};
+
+use crate::paced_socket::PacedSocket;
 
 /// An engine's socket and the API version to use with it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -41,18 +52,28 @@ pub struct Request<'a> {
 }
 
 /// A connection that is ready for one request with a body of type `B`.
-#[derive(Debug)]
-pub struct Sender<B>(http1::SendRequest<B>);
-
-/// A streaming response body. Dropping it closes the connection.
 #[expect(missing_debug_implementations, reason = "holds a boxed future")]
-pub struct BodyReader {
+pub struct Sender<B> {
+    requests: http1::SendRequest<B>,
+    connection: Connection,
+}
+
+/// The body of a response. Dropping it closes the connection.
+#[expect(missing_debug_implementations, reason = "holds a boxed future")]
+pub struct ResponseBody {
     body: Incoming,
     connection: Connection,
+}
+
+/// Splits a streaming response body into lines or frames.
+#[expect(missing_debug_implementations, reason = "holds a boxed future")]
+pub struct BodyReader {
+    body: ResponseBody,
     buffer: BytesMut,
 }
 
-/// The I/O half of one request. It is driven by whoever awaits the response, so no task is spawned.
+/// The I/O half of one request. It is driven by whoever awaits the response rather than by a task of its own, so
+/// that dropping the request closes the socket.
 struct Connection(Fuse<BoxFuture<'static, ()>>);
 
 /// Why a request failed.
@@ -107,9 +128,7 @@ impl Client {
     }
 
     /// Opens a connection for a request that is passed on as it is, and may switch protocols.
-    ///
-    /// The returned future does the I/O, so it must be polled until the response has been read.
-    pub async fn connect<B>(&self) -> Result<(Sender<B>, BoxFuture<'static, ()>), EngineError>
+    pub async fn connect<B>(&self) -> Result<Sender<B>, EngineError>
     where
         B: Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Error + Send + Sync,
@@ -117,10 +136,13 @@ impl Client {
         let socket = UnixStream::connect(&self.socket)
             .await
             .map_err(EngineError::Connect)?;
-        let (sender, connection) = http1::handshake(TokioIo::new(socket))
+        let (requests, connection) = http1::handshake(TokioIo::new(PacedSocket::new(socket)))
             .await
             .map_err(protocol_error)?;
-        Ok((Sender(sender), connection.with_upgrades().map(drop).boxed()))
+        Ok(Sender {
+            requests,
+            connection: Connection(connection.with_upgrades().map(drop).boxed().fuse()),
+        })
     }
 }
 
@@ -129,7 +151,7 @@ impl<B: Body + 'static> Sender<B> {
     pub async fn send(
         mut self,
         mut request: hyper::Request<B>,
-    ) -> Result<Response<Incoming>, EngineError> {
+    ) -> Result<Response<ResponseBody>, EngineError> {
         // HTTP/1.1 requires a `Host` header even on a unix socket, and hyper's low-level client does not add one.
         request
             .headers_mut()
@@ -140,7 +162,13 @@ impl<B: Body + 'static> Sender<B> {
         let path = request.uri().path().to_owned();
         tracing::trace!(%method, path, "asking the engine");
 
-        let response = self.0.send_request(request).await;
+        let mut connection = self.connection;
+        let mut response = pin!(self.requests.send_request(request));
+        let response = poll_fn(|context| {
+            connection.drive(context);
+            response.as_mut().poll(context)
+        })
+        .await;
         match &response {
             Ok(response) => {
                 let status = response.status().as_u16();
@@ -148,7 +176,35 @@ impl<B: Body + 'static> Sender<B> {
             }
             Err(error) => tracing::debug!(%method, path, %error, "the engine has not answered"),
         }
-        response.map_err(protocol_error)
+        let response = response.map_err(protocol_error)?;
+
+        // The last thing that the connection does is to hand its socket over for the new protocol.
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS && !connection.0.is_terminated() {
+            (&mut connection.0).await;
+        }
+        Ok(response.map(|body| ResponseBody { body, connection }))
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        // The I/O comes first, so that data which has already arrived is returned without waiting.
+        self.connection.drive(context);
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 
@@ -234,16 +290,10 @@ impl Request<'_> {
         }
         let request = request.body(Full::new(self.body)).map_err(protocol_error)?;
 
-        let (sender, connection) = self.client.connect().await?;
-        let mut connection = Connection(connection.fuse());
-
-        // hyper does no I/O unless the connection is polled. We poll it alongside the response
-        // rather than spawning it, so that dropping the request closes the socket.
-        let response = connection.drive(sender.send(request)).await?;
+        let response = self.client.connect().await?.send(request).await?;
         let status = response.status();
         let body = BodyReader {
             body: response.into_body(),
-            connection,
             buffer: BytesMut::new(),
         };
         if status.is_success() {
@@ -262,17 +312,9 @@ impl Request<'_> {
 }
 
 impl Connection {
-    async fn drive<T>(&mut self, answer: impl Future<Output = T>) -> T {
-        let io = async {
-            // Once the connection closes, `answer` resolves with the remaining bytes or an error.
-            (&mut self.0).await;
-            pending().await
-        };
-        tokio::select! {
-            biased;
-            answer = answer => answer,
-            never = io => never,
-        }
+    fn drive(&mut self, context: &mut Context<'_>) {
+        // Once the connection has closed, the response ends with the remaining bytes or an error.
+        let _ = self.0.poll_unpin(context);
     }
 }
 
@@ -343,7 +385,7 @@ impl BodyReader {
 
     /// Reads more of the body into the buffer. Returns `false` at EOF.
     async fn fill(&mut self) -> Result<bool, EngineError> {
-        let Some(frame) = self.connection.drive(self.body.frame()).await else {
+        let Some(frame) = self.body.frame().await else {
             return Ok(false);
         };
         if let Some(data) = frame.map_err(protocol_error)?.data_ref() {

@@ -31,6 +31,8 @@ pub mod files;
 mod lock;
 mod own_thread;
 mod pace;
+#[cfg(feature = "engine")]
+mod paced_socket;
 mod progress;
 mod publisher;
 mod repeats;

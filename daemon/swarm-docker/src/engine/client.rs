@@ -29,7 +29,7 @@ use crate::api::{
 pub(crate) struct Engine {
     status: EngineStatus,
     client: Client,
-    /// Drives the connections, which can outlive their requests.
+    /// Runs the upgraded connections, which outlive their requests.
     pub(super) tasks: Spawner,
 }
 
@@ -246,13 +246,8 @@ impl Engine {
     }
 
     pub(super) async fn connect(&self) -> Result<Sender<Body>, ApiError> {
-        let (sender, connection) = self
-            .client
-            .connect()
-            .await
-            .map_err(|error| self.api_error(error))?;
-        self.tasks.spawn("engine connection", connection);
-        Ok(sender)
+        let connected = self.client.connect().await;
+        connected.map_err(|error| self.api_error(error))
     }
 
     /// Sends a client's request and waits for the response headers.

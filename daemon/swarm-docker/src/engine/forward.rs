@@ -12,7 +12,7 @@ use hyper::upgrade::{self, OnUpgrade};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{self, AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{self, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::time::timeout;
 
 use super::Engine;
@@ -150,17 +150,19 @@ async fn join_upgraded(client: OnUpgrade, engine: OnUpgrade) {
 /// error must not cut off the output either, as [`io::copy_bidirectional`] would when a process exits without
 /// reading all its input.
 async fn join(client: impl AsyncRead + AsyncWrite, engine: impl AsyncRead + AsyncWrite) {
-    let (mut from_client, mut to_client) = io::split(client);
-    let (mut from_engine, mut to_engine) = io::split(engine);
+    let (from_client, mut to_client) = io::split(client);
+    let (from_engine, mut to_engine) = io::split(engine);
+    let mut from_client = BufReader::with_capacity(COPY_BUFFER_LEN, from_client);
+    let mut from_engine = BufReader::with_capacity(COPY_BUFFER_LEN, from_engine);
 
     let mut input = std::pin::pin!(async {
-        let _ = io::copy(&mut from_client, &mut to_engine).await;
+        let _ = io::copy_buf(&mut from_client, &mut to_engine).await;
         let _ = to_engine.shutdown().await;
         // Discard any further input, so that the client is never blocked in a write.
-        let _ = io::copy(&mut from_client, &mut io::sink()).await;
+        let _ = io::copy_buf(&mut from_client, &mut io::sink()).await;
     });
     let mut output = std::pin::pin!(async {
-        let _ = io::copy(&mut from_engine, &mut to_client).await;
+        let _ = io::copy_buf(&mut from_engine, &mut to_client).await;
         let _ = to_client.shutdown().await;
     });
 
@@ -172,6 +174,8 @@ async fn join(client: impl AsyncRead + AsyncWrite, engine: impl AsyncRead + Asyn
     }
 }
 
+/// The engines write 32 KiB at a time, and a smaller buffer would take several system calls for each piece.
+const COPY_BUFFER_LEN: usize = 64 << 10;
 /// Time for the client to close its connection after the last output.
 const LINGER: Duration = Duration::from_secs(2);
 
