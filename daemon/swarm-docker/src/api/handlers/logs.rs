@@ -1,6 +1,7 @@
 //! `docker service logs`: the output of tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -450,54 +451,71 @@ fn frames(items: impl Stream<Item = LogItem>, format: LogFormat) -> impl Stream<
     let mut gaps = Vec::new();
     let with_end = items.map(Some).chain(stream::iter([None]));
 
-    with_end.filter_map(move |item| {
-        std::future::ready(match item {
-            Some(LogItem::Line(line)) => Some(frame(&line, &format)),
-            Some(LogItem::Gap { tasks, reason }) => {
-                gaps.push(describe_gap(&tasks, &reason));
-                None
+    with_end.ready_chunks(LINES_PER_CHUNK).map(move |items| {
+        let mut chunk = Vec::new();
+        for item in items {
+            match item {
+                Some(LogItem::Line(line)) => {
+                    let stream = line.stream.number();
+                    add_frame(&mut chunk, stream, &format, |text| {
+                        add_line(text, &line, &format);
+                    });
+                }
+                Some(LogItem::Gap { tasks, reason }) => gaps.push(describe_gap(&tasks, &reason)),
+                None if gaps.is_empty() => {}
+                None => add_frame(&mut chunk, SYSTEM_ERROR, &format, |text| {
+                    text.extend_from_slice(gaps_error(&gaps).as_bytes());
+                }),
             }
-            None if gaps.is_empty() => None,
-            None => Some(gaps_frame(&gaps, &format)),
-        })
+        }
+        Bytes::from(chunk)
     })
 }
 
+/// Appends what `write` writes. Docker's 8-byte header has the stream number, three zero bytes, and the big-endian
+/// length.
+fn add_frame(
+    chunk: &mut Vec<u8>,
+    stream: u8,
+    format: &LogFormat,
+    write: impl FnOnce(&mut Vec<u8>),
+) {
+    if !format.multiplexed {
+        return write(chunk);
+    }
+
+    chunk.extend_from_slice(&[stream, 0, 0, 0, 0, 0, 0, 0]);
+    let start = chunk.len();
+    write(chunk);
+
+    let len = u32::try_from(chunk.len() - start).unwrap_or(u32::MAX); // tasks have shorter lines
+    if let Some(field) = chunk.get_mut(start - 4..start) {
+        field.copy_from_slice(&len.to_be_bytes());
+    }
+}
+
 /// Formats `time details line`.
-fn frame(line: &TaskLine, format: &LogFormat) -> Bytes {
-    let mut text = Vec::with_capacity(line.line.len().saturating_add(256));
+fn add_line(text: &mut Vec<u8>, line: &TaskLine, format: &LogFormat) {
+    // Writing to a vector cannot fail.
     if format.timestamps {
-        text.extend_from_slice(clock::rfc3339_nano_fixed(line.at_ns).as_bytes());
-        text.push(b' ');
+        let _ = write!(text, "{} ", clock::rfc3339_nano_fixed(line.at_ns));
     }
     if format.details {
-        let service = format.service;
-        let details = format!(
-            "com.docker.swarm.node.id={},com.docker.swarm.service.id={service},com.docker.swarm.task.id={} ",
-            line.node, line.task
+        let _ = write!(
+            text,
+            "com.docker.swarm.node.id={},com.docker.swarm.service.id={},com.docker.swarm.task.id={} ",
+            line.node, format.service, line.task
         );
-        text.extend_from_slice(details.as_bytes());
     }
-
     text.extend_from_slice(&line.line);
-    if !format.multiplexed {
-        return text.into();
-    }
-
-    multiplexed(line.stream.number(), text)
 }
 
 /// The error with which Docker ends an incomplete log. Clients print it and fail.
-fn gaps_frame(gaps: &[String], format: &LogFormat) -> Bytes {
-    let text = format!(
+fn gaps_error(gaps: &[String]) -> String {
+    format!(
         "Error grabbing logs: rpc error: code = Unknown desc = warning: incomplete log stream. some logs could not be retrieved for the following reasons: {}\n",
         gaps.join(", ")
-    );
-    if format.multiplexed {
-        multiplexed(SYSTEM_ERROR, text.into_bytes())
-    } else {
-        text.into()
-    }
+    )
 }
 
 /// `node … is not available (tasks …)`.
@@ -513,16 +531,8 @@ fn describe_gap(tasks: &[TaskId], reason: &str) -> String {
     format!("{reason} (tasks {})", named.join(" "))
 }
 
-/// Prepends Docker's 8-byte header: the stream number, three zero bytes, and the big-endian length.
-fn multiplexed(stream: u8, mut text: Vec<u8>) -> Bytes {
-    let len = u32::try_from(text.len()).unwrap_or(u32::MAX); // tasks have shorter lines
-    let mut framed = Vec::with_capacity(text.len().saturating_add(8));
-    framed.extend_from_slice(&[stream, 0, 0, 0]);
-    framed.extend_from_slice(&len.to_be_bytes());
-    framed.append(&mut text);
-    framed.into()
-}
-
+/// Lines that are ready together go to the client together. Each can have 16 KiB.
+const LINES_PER_CHUNK: usize = 32;
 /// Pause before lost output is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of consecutive failures after which the client is warned of missing output.
@@ -568,6 +578,23 @@ mod tests {
         }
     }
 
+    fn chunks(items: Vec<LogItem>, format: LogFormat) -> Vec<Bytes> {
+        let chunks = frames(stream::iter(items), format).collect();
+        chunks.now_or_never().unwrap()
+    }
+
+    fn frame(line: &TaskLine, format: LogFormat) -> Vec<u8> {
+        chunks(vec![LogItem::Line(line.clone())], format).concat()
+    }
+
+    #[test]
+    fn lines_that_are_ready_together_are_one_chunk() {
+        let line = line(Stream::Stdout);
+        let items = vec![LogItem::Line(line.clone()); 10];
+        let expected = frame(&line, format(true, true)).repeat(10);
+        assert_eq!(chunks(items, format(true, true)), [expected]);
+    }
+
     #[test]
     fn a_line_with_details_equals_a_recorded_one() {
         let transcript = include_str!("../../../tests/transcripts/service_logs.json");
@@ -579,12 +606,12 @@ mod tests {
             .unwrap();
         let recorded =
             base64::Engine::decode(&base64::engine::general_purpose::STANDARD, body).unwrap();
-        assert_eq!(frame(&line(Stream::Stderr), &format(true, false)), recorded);
+        assert_eq!(frame(&line(Stream::Stderr), format(true, false)), recorded);
     }
 
     #[test]
     fn a_line_begins_with_its_time() {
-        let framed = frame(&line(Stream::Stdout), &format(true, true));
+        let framed = frame(&line(Stream::Stdout), format(true, true));
         assert_eq!(framed[0], 1);
         assert_eq!(
             usize::try_from(u32::from_be_bytes(framed[4..8].try_into().unwrap())).unwrap(),
@@ -598,26 +625,26 @@ mod tests {
     }
 
     #[test]
-    #[tokio::main(flavor = "current_thread")]
-    async fn an_incomplete_log_ends_with_an_error_that_names_the_missing_tasks() {
+    fn an_incomplete_log_ends_with_an_error_that_names_the_missing_tasks() {
         let line = line(Stream::Stdout);
         let gap = LogItem::Gap {
             tasks: vec![line.task],
             reason: "node n is not available".to_owned(),
         };
-        let items = stream::iter([gap, LogItem::Line(line)]);
-        let frames: Vec<Bytes> = frames(items, format(false, false)).collect().await;
+        let first = frame(&line, format(false, false));
+        let all = chunks(vec![gap, LogItem::Line(line)], format(false, false)).concat();
 
-        assert_eq!([frames[0][0], frames[1][0]], [1, SYSTEM_ERROR]);
+        let error = all.strip_prefix(first.as_slice()).unwrap();
+        assert_eq!(error[0], SYSTEM_ERROR);
         let reason = b"node n is not available (tasks ihmv6ft1qpom7orete3t0loj7)\n";
-        assert!(frames[1].ends_with(reason));
+        assert!(error.ends_with(reason));
     }
 
     #[test]
     fn output_of_a_terminal_has_no_header() {
         let raw = frame(
             &line(Stream::Stdout),
-            &LogFormat {
+            LogFormat {
                 multiplexed: false,
                 ..format(false, false)
             },

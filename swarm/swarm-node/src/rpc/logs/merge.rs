@@ -14,9 +14,12 @@ use super::{LogItem, LogOptions};
 ///
 /// Followed sources are read as their lines arrive, because a quiet one would hold up all others.
 pub(crate) fn merge(
-    sources: Vec<BoxStream<'static, LogItem>>,
+    mut sources: Vec<BoxStream<'static, LogItem>>,
     options: LogOptions,
 ) -> BoxStream<'static, LogItem> {
+    if sources.len() == 1 {
+        return sources.remove(0);
+    }
     if options.follow {
         return stream::select_all(sources).boxed();
     }

@@ -1,10 +1,13 @@
 //! The sending side of the log protocol.
 
-use std::{collections::BTreeMap, pin::pin, sync::Arc};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, Stream, StreamExt, stream::FuturesUnordered};
 use swarm_state::TaskId;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    time::sleep,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{BATCH_LEN, LogBatch, LogItem, LogOptions, LogRequest, WINDOW};
@@ -75,7 +78,7 @@ async fn send_batches<M: From<LogBatch>>(
     }
 }
 
-/// Waits for one item, and adds those that are available immediately.
+/// Waits for one item, and adds those that follow within [`BATCH_TIME`].
 async fn next_batch(request: u64, items: &mut (impl Stream<Item = LogItem> + Unpin)) -> LogBatch {
     let mut batch = LogBatch {
         request,
@@ -85,6 +88,7 @@ async fn next_batch(request: u64, items: &mut (impl Stream<Item = LogItem> + Unp
     let mut len = 0;
 
     let mut next = items.next().await;
+    let mut deadline = pin!(sleep(BATCH_TIME));
     while let Some(item) = next {
         len += item.approximate_len();
         batch.items.push(item);
@@ -92,13 +96,41 @@ async fn next_batch(request: u64, items: &mut (impl Stream<Item = LogItem> + Unp
             return batch;
         }
 
-        // Send what we have rather than wait for more, so that followed output appears promptly.
-        let Some(available) = items.next().now_or_never() else {
-            return batch;
+        next = tokio::select! {
+            biased;
+            next = items.next() => next,
+            () = &mut deadline => return batch,
         };
-        next = available;
     }
 
     batch.is_last = true;
     batch
+}
+
+/// An engine hands over one line at a time, and a message for each would cost far more than reading it. Nobody who
+/// follows a log notices this delay.
+const BATCH_TIME: Duration = Duration::from_millis(10);
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+
+    use super::*;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    async fn items_in_quick_succession_share_a_batch_and_a_lone_one_is_not_held_back() {
+        let delays = [0, 1, 1, 1, 5000].map(Duration::from_millis);
+        let items = stream::iter(delays).then(|delay| async move {
+            sleep(delay).await;
+            LogItem::Gap {
+                tasks: Vec::new(),
+                reason: String::new(),
+            }
+        });
+        let mut items = pin!(items.chain(stream::pending()));
+
+        assert_eq!(next_batch(0, &mut items).await.items.len(), 4);
+        assert_eq!(next_batch(0, &mut items).await.items.len(), 1);
+    }
 }
