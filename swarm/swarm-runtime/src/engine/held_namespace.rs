@@ -130,7 +130,7 @@ impl HeldNamespace {
             }
         }
 
-        let created = pause::create(&self.shared, &engine.client, &self.key, &body).await;
+        let created = pause::create(&self.shared, &engine.client, &self.key, body).await;
         created.map_err(engine_error("create the pause container"))
     }
 

@@ -85,7 +85,7 @@ async fn run(
     let mut body = body.map_err(system_error(PROBE))?;
     body.host_config.extra_hosts = extra_hosts;
 
-    let created = pause::create(shared, &engine.client, key, &body).await;
+    let created = pause::create(shared, &engine.client, key, body).await;
     let id = created.map_err(engine_error(PROBE))?;
     for action in ["start", "wait"] {
         let answer = perform(&engine.client, &id, action, |state| {

@@ -54,7 +54,7 @@ pub(super) async fn start(
         .map_err(system_error("files for the pause container"))?;
     share_shim(&mut body, engine, &launch.task);
 
-    let created = create(shared, &engine.client, &launch.task, &body).await;
+    let created = create(shared, &engine.client, &launch.task, body).await;
     let id = created.map_err(engine_error("create the pause container"))?;
 
     let memory = shared.memory_dir(&launch.task);
@@ -179,36 +179,36 @@ async fn failure(client: &Client, id: &str) -> RuntimeError {
     }
 }
 
-/// Creates the pause container, and its image if necessary, since `docker image prune` can remove
-/// that at any time.
+/// Creates the pause container from `body`, which has no image yet.
 pub(super) async fn create(
     shared: &Shared,
     client: &Client,
     task: &str,
-    body: &ContainerConfig,
+    mut body: ContainerConfig,
 ) -> Result<String, EngineError> {
-    let name = name(task);
-    match create_container(client, &name, body).await {
-        Err(error) if error.is_not_found() => {}
-        result => return result,
+    // Whenever Docker lists a container whose image was given by name, it loads that image to see whether the name
+    // still means the same. That is most of what a list costs, so we give the ID.
+    body.image = image_id(shared, client).await?;
+    create_container(client, &name(task), &body).await
+}
+
+/// Imports the image if necessary, since `docker image prune` can remove it at any time.
+async fn image_id(shared: &Shared, client: &Client) -> Result<String, EngineError> {
+    // Tasks that start together would all find the image missing.
+    let _one_at_a_time = shared.pause_image.lock().await;
+    let inspect = client.get(&format!("/images/{IMAGE}/json"));
+    if let Some(image) = inspect.clone().find::<Image>().await? {
+        return Ok(image.id);
     }
 
-    // Tasks that start together all find the image missing. The first one imports it, and the
-    // others see it when they check again under the lock.
-    let one_at_a_time = shared.pause_image.lock().await;
-    let image = client.get(&format!("/images/{IMAGE}/json"));
-    if image.find::<Image>().await?.is_none() {
-        client
-            .post("/images/create")
-            .query("fromSrc", "-")
-            .query("repo", IMAGE)
-            .body("application/x-tar", EMPTY_ARCHIVE.into())
-            .send()
-            .await?;
-    }
-    drop(one_at_a_time);
-
-    create_container(client, &name, body).await
+    client
+        .post("/images/create")
+        .query("fromSrc", "-")
+        .query("repo", IMAGE)
+        .body("application/x-tar", EMPTY_ARCHIVE.into())
+        .send()
+        .await?;
+    Ok(inspect.parse::<Image>().await?.id)
 }
 
 pub(super) async fn create_request(
@@ -316,7 +316,6 @@ fn request_body(
     // Under Docker, the task inherits this container's hostname. `host` is the cheapest network
     // mode in which `docker stats` still works for the task.
     Ok(ContainerConfig {
-        image: format!("{IMAGE}:latest"),
         hostname: launch.hostname.clone(),
         entrypoint: entrypoint(&instructions)?,
         labels,

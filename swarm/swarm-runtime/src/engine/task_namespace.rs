@@ -119,7 +119,7 @@ async fn create_holder(
         [(name.clone(), endpoint_config(launch, first))].into();
 
     let client = &engine.client;
-    let created = pause::create(shared, client, key, &body).await;
+    let created = pause::create(shared, client, key, body).await;
     let id = created.map_err(engine_error(CONNECT))?;
 
     // Before API 1.44, a container can only be created with one network.
