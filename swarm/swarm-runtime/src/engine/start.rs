@@ -1,6 +1,6 @@
 //! Starts the containers of a task.
 
-use std::{fs, io, os::unix::fs::PermissionsExt, path::Path, sync::Arc};
+use std::{fs, io, mem::take, os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
 use overlay_linux::netns::NetNs;
 use swarm_api::ContainerState;
@@ -179,7 +179,7 @@ impl Starter {
         }
     }
 
-    async fn start(self) -> Result<(), RuntimeError> {
+    async fn start(mut self) -> Result<(), RuntimeError> {
         self.save_files().await?;
 
         let _permit = self.shared.start_permits.acquire().await;
@@ -192,16 +192,22 @@ impl Starter {
 
     /// Writes the task's files, and records which engine runs it. This has to happen before any
     /// container is created, because recovery discards a directory without `launch.json`.
-    async fn save_files(&self) -> Result<(), RuntimeError> {
+    async fn save_files(&mut self) -> Result<(), RuntimeError> {
         let data_dir = self.shared.config.data_dir.clone();
         let socket = self.engine.status.socket.clone();
         let task = Arc::clone(&self.task);
-        let launch = self.launch.clone();
+        let mut launch = take(&mut self.launch);
         let created = self.task.dir.access(move |_| {
             save_socket(&data_dir, &socket);
-            create_files(&task, &launch)
+            create_files(&task, &launch)?;
+
+            // The files can have megabytes, and the later steps copy the launch.
+            for file in &mut launch.files {
+                file.content = Vec::new();
+            }
+            Ok::<_, RuntimeError>(launch)
         });
-        created.await?;
+        self.launch = created.await?;
 
         save_labels(&self.shared.config.data_dir, &self.engine.status.labels).await;
         Ok(())

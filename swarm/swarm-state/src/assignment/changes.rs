@@ -37,10 +37,10 @@ pub struct AssignmentChanges {
     pub services: ListChanges<ServiceId, Arc<AssignedService>>,
     /// Changes of [`Assignment::secrets`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
-    pub secrets: ListChanges<SecretId, Secret>,
+    pub secrets: ListChanges<SecretId, Arc<Secret>>,
     /// Changes of [`Assignment::configs`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
-    pub configs: ListChanges<ConfigId, Config>,
+    pub configs: ListChanges<ConfigId, Arc<Config>>,
     /// Changes of [`Assignment::nodes`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
     pub nodes: ListChanges<NodeId, AssignedNode>,
@@ -328,7 +328,7 @@ items! {
     Arc<AttachmentGrant>: TaskId = id;
     Arc<AssignedNetwork>: NetworkId = id;
     Arc<AssignedService>: ServiceId = id;
-    Secret: SecretId = id;
-    Config: ConfigId = id;
+    Arc<Secret>: SecretId = id;
+    Arc<Config>: ConfigId = id;
     AssignedNode: NodeId = id;
 }

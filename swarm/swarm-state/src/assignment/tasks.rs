@@ -1,6 +1,7 @@
 //! A node's own tasks, with the secrets and configs that they may read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::types::{AssignedTask, Rollout};
 use crate::object::{Config, Secret, Task, TaskState};
@@ -81,7 +82,7 @@ fn task_of_removed_service(state: &State, task: &Task) -> Option<AssignedTask> {
     })
 }
 
-pub(super) fn secrets(state: &State, tasks: &[AssignedTask]) -> Vec<Secret> {
+pub(super) fn secrets(state: &State, tasks: &[AssignedTask]) -> Vec<Arc<Secret>> {
     let containers = tasks
         .iter()
         .filter_map(|assigned| assigned.task.spec.container_spec.as_ref());
@@ -90,11 +91,11 @@ pub(super) fn secrets(state: &State, tasks: &[AssignedTask]) -> Vec<Secret> {
         .filter_map(|secret| secret.secret_id.parse().ok())
         .collect();
     ids.into_iter()
-        .filter_map(|id| state.secret(id).cloned())
+        .filter_map(|id| state.secrets.share(&id))
         .collect()
 }
 
-pub(super) fn configs(state: &State, tasks: &[AssignedTask]) -> Vec<Config> {
+pub(super) fn configs(state: &State, tasks: &[AssignedTask]) -> Vec<Arc<Config>> {
     let containers = tasks
         .iter()
         .filter_map(|assigned| assigned.task.spec.container_spec.as_ref());
@@ -103,6 +104,6 @@ pub(super) fn configs(state: &State, tasks: &[AssignedTask]) -> Vec<Config> {
         .filter_map(|config| config.config_id.parse().ok())
         .collect();
     ids.into_iter()
-        .filter_map(|id| state.config(id).cloned())
+        .filter_map(|id| state.configs.share(&id))
         .collect()
 }

@@ -46,9 +46,9 @@ pub struct Assignment {
     /// The services in those networks, and all services whose ports the routing mesh publishes.
     pub services: Vec<Arc<AssignedService>>,
     /// The secrets that those tasks may read.
-    pub secrets: CowList<Secret>,
+    pub secrets: CowList<Arc<Secret>>,
     /// The configs that those tasks may read.
-    pub configs: CowList<Config>,
+    pub configs: CowList<Arc<Config>>,
     /// The addresses of the managers.
     pub managers: Vec<(NodeId, SocketAddr)>,
     /// All nodes, this one included.
