@@ -4,6 +4,7 @@ use std::fs;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,7 +139,10 @@ impl DaemonArgs {
             .build()
             .context("start the asynchronous runtime")?;
 
-        let result = runtime.block_on(self.run_node(&listen));
+        // On the main thread, each connection would have to be handed to a worker and back.
+        let node = runtime.spawn(async move { self.run_node(&listen).await });
+        let result = runtime.block_on(node);
+        let result = result.unwrap_or_else(|error| resume_unwind(error.into_panic()));
         runtime.shutdown_timeout(Duration::from_secs(1));
         result
     }
