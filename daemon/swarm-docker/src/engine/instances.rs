@@ -183,7 +183,7 @@ pub(super) async fn add_to_network(
     network.ipam = instance.ipam;
     network.options = instance.options;
 
-    let tasks = app.node.raw().own_tasks();
+    let tasks = app.node.raw().own_tasks(|_, _| true);
     for (mut id, mut endpoint) in instance.containers.unwrap_or_default() {
         if let Some(own) = tasks
             .iter()

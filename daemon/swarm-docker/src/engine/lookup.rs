@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use swarm_api::ContainerDetails;
 use swarm_node::unstable::OwnTask;
+use swarm_state::object::Task;
 
 use super::Engine;
 use super::kind::is_hidden;
@@ -24,16 +25,32 @@ pub(crate) enum Container {
 
 /// Finds a container by name, ID or ID prefix.
 pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiError> {
+    let name = term.trim_start_matches('/');
+    find_with(
+        app,
+        term,
+        |engine| async move { engine.inspect(name).await },
+    )
+    .await
+}
+
+/// Like [`find`], but `inspect` asks the engine.
+pub(super) async fn find_with<F: Future<Output = Result<Option<ContainerDetails>, ApiError>>>(
+    app: &AppState,
+    term: &str,
+    inspect: impl FnOnce(Engine) -> F,
+) -> Result<Container, ApiError> {
     let term = term.trim_start_matches('/');
-    let mut processes = app.node.raw().own_tasks();
-    processes.retain(|process| process.is_process && matches(process, term));
+    let node = app.node.raw();
+    let mut processes = node.own_tasks(|task, container| matches(task, &container.id, term));
+    processes.retain(|process| process.is_process);
 
     // A short ID prefix could also be the name of an engine container, which takes precedence. With a longer match we
     // skip the engine, so that process tasks can be found even while it is down.
     let is_certain = !processes.is_empty() && term.len() >= SHORT_ID_LEN;
     if !is_certain
         && let Some(engine) = app.engine()
-        && let Some(details) = engine.inspect(term).await?
+        && let Some(details) = inspect(engine.clone()).await?
         && !is_hidden(app, &details)
     {
         return Ok(Container::OfEngine(engine, details));
@@ -95,14 +112,14 @@ pub(super) fn check_engine_is_found(app: &AppState) -> Result<(), ApiError> {
 }
 
 /// Whether `term` is the task's container name, an ID prefix, or its default hostname.
-fn matches(own: &OwnTask, term: &str) -> bool {
-    let is_id = !term.is_empty() && own.container.id.starts_with(term);
-    is_id || own.task.container_name() == term || is_default_hostname(own, term)
+fn matches(task: &Task, container_id: &str, term: &str) -> bool {
+    let is_id = !term.is_empty() && container_id.starts_with(term);
+    is_id || task.container_name() == term || is_default_hostname(task, term)
 }
 
 /// A process's hostname is its short task ID, which it may use to look itself up as a container would its short ID.
-pub(super) fn is_default_hostname(own: &OwnTask, term: &str) -> bool {
-    term.len() == SHORT_ID_LEN && own.task.id.as_str().starts_with(term)
+pub(super) fn is_default_hostname(task: &Task, term: &str) -> bool {
+    term.len() == SHORT_ID_LEN && task.id.as_str().starts_with(term)
 }
 
 /// The longest delay that a hanging engine adds to a request about the swarm.

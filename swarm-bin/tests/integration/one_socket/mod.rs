@@ -2,6 +2,7 @@
 
 mod embedders;
 mod engine_networks;
+mod engine_requests;
 mod etc_files;
 mod everyday;
 mod forwarding;

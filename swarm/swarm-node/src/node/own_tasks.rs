@@ -1,11 +1,11 @@
 //! Access to this node's own tasks, which works on workers too.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use swarm_diagnosis::wording::wording;
 use swarm_state::{
     AssignedTask, RequestError, RequestErrorKind, State, TaskId,
-    object::{ContainerStatus, EngineNetwork, Task},
+    object::{ContainerStatus, EngineNetwork, Task, TaskStatus},
     spec::{AccessPolicy, Labels},
 };
 
@@ -67,28 +67,28 @@ impl RawNode {
             .map_err(cannot("remove the engine's networks"))
     }
 
-    /// Returns this node's running tasks. On a manager, finished tasks from the task history are included.
+    /// Returns this node's running tasks that are wanted. On a manager, finished tasks from the task history are included.
     #[must_use]
-    pub fn own_tasks(&self) -> Vec<OwnTask> {
+    pub fn own_tasks(&self, is_wanted: impl Fn(&Task, &ContainerStatus) -> bool) -> Vec<OwnTask> {
         let Some(node) = self.active() else {
             return Vec::new();
         };
 
-        let mut tasks = node.worker.assigned_tasks();
+        let is_selected = |task: &Task, status: &TaskStatus| {
+            let container = status.container.as_ref();
+            container
+                .is_some_and(|container| !container.id.is_empty() && is_wanted(task, container))
+        };
+        let mut tasks = node.worker.select_tasks(is_selected);
+
+        let assigned = BTreeSet::from_iter(tasks.iter().map(|assigned| assigned.task.id));
         let ended = self.read(|state| {
-            let ended = state.tasks_on(node.node_id).filter(|task| task.has_ended());
-            ended
-                .map(|task| with_service(state, task))
-                .collect::<Vec<_>>()
+            let ended = state.tasks_on(node.node_id).filter(|task| {
+                task.has_ended() && !assigned.contains(&task.id) && is_selected(task, &task.status)
+            });
+            Vec::from_iter(ended.map(|task| with_service(state, task)))
         });
-        for ended in ended.unwrap_or_default() {
-            if tasks
-                .iter()
-                .all(|assigned| assigned.task.id != ended.task.id)
-            {
-                tasks.push(ended);
-            }
-        }
+        tasks.extend(ended.unwrap_or_default());
 
         let has_engine = self.engine().is_some();
         let own = tasks.into_iter().filter_map(|assigned| {
@@ -101,7 +101,7 @@ impl RawNode {
                 container,
             })
         });
-        own.filter(|task| !task.container.id.is_empty()).collect()
+        own.collect()
     }
 
     /// Returns the output of one of the [`own_tasks`](Self::own_tasks). This works without a leader.

@@ -12,9 +12,12 @@ use swarm_diagnosis::{
     findings::{Finding, gateway},
 };
 use swarm_io::Subscriber;
-#[cfg(feature = "unstable")]
-use swarm_state::AssignedTask;
 use swarm_state::Assignment;
+#[cfg(feature = "unstable")]
+use swarm_state::{
+    AssignedTask,
+    object::{Task, TaskStatus},
+};
 #[cfg(feature = "manager")]
 use swarm_state::{object::HostNetworks, worker::AbsentMembers};
 
@@ -42,9 +45,18 @@ impl Worker {
     /// The assigned tasks, with the statuses that this node has reported.
     #[cfg(feature = "unstable")]
     pub(crate) fn assigned_tasks(&self) -> Vec<AssignedTask> {
+        self.select_tasks(|_, _| true)
+    }
+
+    /// Like [`assigned_tasks`](Self::assigned_tasks), but copies only the tasks that are wanted.
+    #[cfg(feature = "unstable")]
+    pub(crate) fn select_tasks(
+        &self,
+        is_wanted: impl Fn(&Task, &TaskStatus) -> bool,
+    ) -> Vec<AssignedTask> {
         let assignment = self.assignment();
         assignment
-            .map(|assignment| self.reports.with_statuses(&assignment))
+            .map(|assignment| self.reports.with_statuses(&assignment, is_wanted))
             .unwrap_or_default()
     }
 

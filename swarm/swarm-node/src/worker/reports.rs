@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use swarm_io::{Publisher, Subscriber};
 #[cfg(feature = "unstable")]
-use swarm_state::{AssignedTask, Assignment};
+use swarm_state::{AssignedTask, Assignment, object::Task};
 use swarm_state::{
     TaskId,
     object::{HostNetworks, TaskState, TaskStatus},
@@ -80,12 +80,20 @@ impl ReportSenders {
 
     /// Returns the assigned tasks with their locally reported statuses, which can be newer than the assignment's.
     #[cfg(feature = "unstable")]
-    pub(super) fn with_statuses(&self, assignment: &Assignment) -> Vec<AssignedTask> {
+    pub(super) fn with_statuses(
+        &self,
+        assignment: &Assignment,
+        is_wanted: impl Fn(&Task, &TaskStatus) -> bool,
+    ) -> Vec<AssignedTask> {
         let reported = self.tasks.get();
-        let mut tasks = assignment.tasks.to_vec();
-        for assigned in &mut tasks {
-            if let Some(status) = reported.get(&assigned.task.id) {
+        let mut tasks = Vec::new();
+        for assigned in assignment.tasks.iter() {
+            let task = &assigned.task;
+            let status = reported.get(&task.id).unwrap_or(&task.status);
+            if is_wanted(task, status) {
+                let mut assigned = assigned.clone();
                 assigned.task.status = status.clone();
+                tasks.push(assigned);
             }
         }
         tasks

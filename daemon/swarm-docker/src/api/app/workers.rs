@@ -49,6 +49,8 @@ pub(crate) struct Status {
     pub(crate) exposed_ports: BTreeSet<String>,
     /// Whether the worker would release an address or a port if the container were not running.
     pub(crate) can_release: bool,
+    /// The path and the inode of the namespace of the container's process, if that is running and we can see it.
+    pub(crate) namespace: Option<(PathBuf, u64)>,
     /// Texts that change with the container, its pause container and its attachments.
     pub(crate) outlines: [String; 3],
 }
@@ -178,17 +180,21 @@ impl Workers {
     }
 
     pub(crate) fn all(&self) -> Vec<(Record, Option<Status>)> {
-        self.select(|_| true)
+        self.select(|_, _| true)
     }
 
     pub(crate) fn unobserved(&self) -> Vec<(Record, Option<Status>)> {
-        self.select(|entry| entry.status.is_none())
+        self.select(|_, status| status.is_none())
     }
 
-    fn select(&self, is_wanted: fn(&&Entry) -> bool) -> Vec<(Record, Option<Status>)> {
+    pub(crate) fn select(
+        &self,
+        is_wanted: impl Fn(&Record, Option<&Status>) -> bool,
+    ) -> Vec<(Record, Option<Status>)> {
         let entries = self.entries.lock();
-        let wanted = entries.values().filter(is_wanted);
-        wanted
+        entries
+            .values()
+            .filter(|entry| is_wanted(&entry.record, entry.status.as_ref()))
             .map(|entry| (entry.record.clone(), entry.status.clone()))
             .collect()
     }

@@ -34,11 +34,12 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// `may_exist` is false as long as the request to create the container has not been sent.
+    /// `container` is its ID, which is empty until the engine has been asked to create it. `None` means that the
+    /// answer to that request was lost.
     pub(super) async fn take(
         app: &AppState,
         record: &Record,
-        may_exist: bool,
+        container: Option<&str>,
     ) -> Result<Self, ApiError> {
         let Some(engine) = app.engine() else {
             let text = "this node has no container engine; see `docker info`";
@@ -65,10 +66,9 @@ impl Snapshot {
         let pause_details = pause_details.unwrap_or_default();
 
         // The container comes last, because it is the answer that must not be stale when we take its network away.
-        let details = if record.container.is_empty() && may_exist {
-            find_created(app, &engine, [&held.name(), &pause_details.id]).await?
-        } else {
-            engine.inspect(&record.container).await?
+        let details = match container {
+            Some(id) => engine.inspect(id).await?,
+            None => find_created(app, &engine, [&held.name(), &pause_details.id]).await?,
         };
         let details = details.unwrap_or_default();
         namespaces.extend(namespace_of(&details).map(|path| (Namespace::Own, path)));

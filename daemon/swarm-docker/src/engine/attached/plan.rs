@@ -415,7 +415,7 @@ impl Plan<'_> {
     /// Returns what has to happen next until the pause container is in the recorded networks. The engine checks
     /// their settings only when they are connected, so this cannot wait until the container starts.
     fn update_networks(&self, container: &Container) -> Option<Action> {
-        if self.observed.pause == Pause::Missing {
+        if self.observed.pause == Pause::Missing && !self.record.engine_endpoints.is_empty() {
             return Some(Action::CreatePause);
         }
         self.memberships()

@@ -6,8 +6,8 @@ use swarm_api::{ContainerDetails, ContainerSummary, EndpointSettings};
 use swarm_node::AttachmentStatus;
 use tokio::time::timeout;
 
-use super::observe::Snapshot;
-use super::plan::{Pause, Phase};
+use super::observe::{Snapshot, inode};
+use super::plan::{Namespace, Pause, Phase};
 use super::{attachments, pause, ports};
 use crate::api::app::AppState;
 use crate::api::app::records::Record;
@@ -22,12 +22,14 @@ pub(super) fn publish(
 ) {
     let phase = seen.container.as_ref().map(|container| container.phase);
     let is_in_bridge = seen.pause == Pause::Running && !record.engine_endpoints.is_empty();
+    let path = seen.namespaces.get(&Namespace::Own);
     let status = Status {
         name: seen.details.name().to_owned(),
         networks: seen.networks.clone(),
         engine_ports: ports::of_engine(&seen.pause_details),
         exposed_ports: ports::exposed(&record.settings(), &seen.details),
         can_release: phase != Some(Phase::Blocked) && (is_in_bridge || !present.is_empty()),
+        namespace: path.and_then(|path| Some((path.clone(), inode(path)?))),
         outlines: [
             outline_of_details(&seen.details),
             outline_of_details(&seen.pause_details),
@@ -43,10 +45,10 @@ pub(super) async fn wake_outdated(app: &AppState) {
         return;
     };
 
+    let by_name = BTreeMap::from_iter(listed.values().map(|listed| (listed.name(), listed)));
     let absent = ContainerSummary::default();
     for (record, status) in app.containers.all() {
-        let pause = pause::of(app, &record).name();
-        let pause = listed.values().find(|listed| listed.name() == pause);
+        let pause = by_name.get(&*pause::of(app, &record).name()).copied();
         let outlines = [
             outline_of_summary(listed.get(&record.container).unwrap_or(&absent)),
             outline_of_summary(pause.unwrap_or(&absent)),
@@ -58,10 +60,27 @@ pub(super) async fn wake_outdated(app: &AppState) {
     }
 }
 
-/// Releases the addresses and ports of exited containers ahead of a request that may need them.
+/// Releases the addresses and ports of exited containers ahead of a start that may need them.
+pub(super) async fn release_exited(app: &AppState) {
+    release(app, |_, status| status.can_release).await;
+}
+
+/// Does the same ahead of a request that concerns networks. Podman does not remove a network that even a stopped
+/// pause container refers to.
 pub(crate) async fn catch_up(app: &AppState) {
-    let mut all = app.containers.all();
-    all.retain(|(record, _)| record.request.is_none() && !record.container.is_empty());
+    release(app, |record, status| {
+        status.can_release || !record.engine_endpoints.is_empty()
+    })
+    .await;
+}
+
+async fn release(app: &AppState, may_hold: fn(&Record, &Status) -> bool) {
+    // The engine's list costs more with each container, so it is only needed for those that we do not see running.
+    let mut all = app.containers.select(|record, status| {
+        record.request.is_none()
+            && !record.container.is_empty()
+            && status.is_none_or(|status| may_hold(record, status) && !still_runs(status))
+    });
     if all.is_empty() {
         return;
     }
@@ -71,13 +90,15 @@ pub(crate) async fn catch_up(app: &AppState) {
 
     all.retain(|(record, status)| {
         let can_release = status.as_ref().is_none_or(|status| status.can_release);
-        match listed.get(&record.container) {
-            Some(listed) => can_release && !ALIVE.contains(&listed.state.as_str()),
-            // Podman does not remove a network that even a stopped pause container refers to.
-            None => can_release || !record.engine_endpoints.is_empty(),
-        }
+        let listed = listed.get(&record.container);
+        listed.is_none_or(|listed| can_release && !ALIVE.contains(&listed.state.as_str()))
     });
     app.containers.look_at_all(&all).await;
+}
+
+fn still_runs(status: &Status) -> bool {
+    let namespace = status.namespace.as_ref();
+    namespace.is_some_and(|(path, seen)| inode(path) == Some(*seen))
 }
 
 /// Waits for the workers that have not seen their containers yet, as just after the daemon has started.

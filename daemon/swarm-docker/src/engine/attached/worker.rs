@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use axum::Json;
 use axum::http::{Method, StatusCode};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
+use swarm_api::Created;
 use swarm_node::HostPort;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -38,6 +40,7 @@ pub(super) fn start(app: &AppState, record: Record, job: Job) {
         crash_loop: CrashLoop::default(),
         call: None,
         response: None,
+        created: None,
     };
     app.tasks.spawn("container worker", async move {
         let span = tracing::debug_span!("container", key = record.key);
@@ -58,6 +61,8 @@ struct Worker {
     /// The client's request to the engine, until it is sent.
     call: Option<EngineCall>,
     response: Option<Response>,
+    /// The ID with which the engine has answered the request to create the container.
+    created: Option<String>,
 }
 
 impl Worker {
@@ -126,10 +131,17 @@ impl Worker {
 
     /// A pending request gets another look after an error, because its client is owed a definite answer.
     async fn look(&mut self, record: &Record) -> Result<Snapshot, ApiError> {
-        let may_exist = record.request.is_some() && self.call.is_none();
+        let is_unknown =
+            record.container.is_empty() && record.request.is_some() && self.call.is_none();
+        let container = if is_unknown {
+            self.created.as_deref()
+        } else {
+            Some(record.container.as_str())
+        };
+
         let start = Instant::now();
         loop {
-            let seen = Snapshot::take(&self.app, record, may_exist).await;
+            let seen = Snapshot::take(&self.app, record, container).await;
 
             // Time in which the engine does not answer proves nothing, so an error restarts the clock.
             self.unchanged.take_if(|_| seen.is_err());
@@ -147,7 +159,7 @@ impl Worker {
         } else if matches!(record.request, Some(Request::DisconnectEngineNetwork(_))) {
             make_way(app, record, seen).await?;
         } else if !record.has_pause() {
-            status::catch_up(app).await;
+            status::release_exited(app).await;
         }
 
         let Some(call) = self.call.take() else {
@@ -155,9 +167,15 @@ impl Worker {
             assert_eq!(record.request, Some(Request::StopAndStart));
             return stop(&seen.engine, &record.container).await;
         };
-        let response = call.await?;
+        let mut response = call.await?;
         if response.status() >= StatusCode::BAD_REQUEST {
             return read_json(response).await;
+        }
+
+        if record.request == Some(Request::Create) {
+            let created: Created = read_json(response).await?;
+            self.created = Some(created.id.clone());
+            response = Json(created).into_response();
         }
         self.response = Some(response);
         Ok(())
@@ -232,7 +250,7 @@ impl Host for Worker {
             }
             Action::StartPause => {
                 // A container that has just exited may still hold the address or the port.
-                status::catch_up(app).await;
+                status::release_exited(app).await;
                 files::create_missing(&app.containers.dir_of(record), record).await?;
                 pause::start(app, engine, record).await?;
                 self.crash_loop.renewed();
@@ -275,7 +293,7 @@ impl Host for Worker {
                 attachments::set_ready(app, record, !is_withdrawn).await
             }
             Action::Initialize => {
-                status::catch_up(app).await;
+                status::release_exited(app).await;
                 let path = format!("/v4.0.0/libpod/containers/{id}/init");
                 engine.call(Method::POST, &path).await
             }

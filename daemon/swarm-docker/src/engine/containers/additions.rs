@@ -13,9 +13,9 @@ use swarm_node::{
     HostPort,
     unstable::{HealthStatus, OwnTask, TaskHealth},
 };
+use swarm_state::Assignment;
 use swarm_state::object::Task;
 use swarm_state::spec::NetworkTarget;
-use swarm_state::{AssignedNetwork, Assignment};
 
 use super::mounts::restore_task_mounts;
 use crate::api::app::AppState;
@@ -29,7 +29,6 @@ pub(super) struct Additions<'a> {
     app: &'a AppState,
     /// Keyed by container ID.
     tasks: BTreeMap<String, OwnTask>,
-    networks: Vec<AssignedNetwork>,
     assignment: Option<Arc<Assignment>>,
 }
 
@@ -44,15 +43,17 @@ struct Subject<'a> {
 }
 
 impl<'a> Additions<'a> {
-    pub(super) fn new(app: &'a AppState) -> Self {
-        let tasks = app.node.raw().own_tasks().into_iter();
+    /// Prepares for the container with the ID `only`, or else for all.
+    pub(super) fn new(app: &'a AppState, only: Option<&str>) -> Self {
+        let node = app.node.raw();
+        let tasks = node.own_tasks(|_, container| only.is_none_or(|id| id == container.id));
         Self {
             app,
             tasks: tasks
+                .into_iter()
                 .map(|task| (task.container.id.clone(), task))
                 .collect(),
-            networks: app.node.raw().networks(),
-            assignment: app.node.raw().assignment(),
+            assignment: node.assignment(),
         }
     }
 
@@ -270,10 +271,8 @@ impl<'a> Additions<'a> {
 
         let name = task.container_name();
         for interface in &task.networks {
-            if let Some(network) = self
-                .networks
-                .iter()
-                .find(|network| network.id == interface.network_id)
+            if let Some(assignment) = &self.assignment
+                && let Some(network) = assignment.network(interface.network_id)
             {
                 let mut endpoint = endpoint_settings(&name, interface);
                 endpoint.ipam_config = EndpointIpamConfig {

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::ops::RangeInclusive;
 
 use axum::Json;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use swarm_api::{ContainerSummary, DiskUsage};
 use swarm_node::unstable::OwnTask;
@@ -29,38 +30,61 @@ pub(crate) async fn list(
     filters.check_values("health", &["starting", "healthy", "unhealthy", "none"])?;
     let is_task = filters.boolean("is-task")?;
     let ports = PortFilter::parse_all(&filters)?;
-    let limit = params.text("limit").parse().ok().filter(|limit| *limit > 0);
+    let limit = params.text("limit").parse::<u32>().ok();
+    let limit = limit.filter(|limit| *limit > 0).map(|limit| limit as usize);
 
     // As in Docker, `--last` and a status filter imply `--all`.
     let with_ended = params.flag("all") || limit.is_some() || filters.has("status");
 
-    let mut all: Vec<ContainerSummary> = Vec::new();
-    if let Some(engine) = app.engine() {
-        // Apply the limit ourselves, after hiding and filtering containers.
-        let changes = [
-            ("all", if with_ended { "1" } else { "" }),
-            ("limit", ""),
-            ("filters", &filters.to_json_without(OWN_FILTERS)),
-        ];
-        all = read_json(engine.forward(with_params(request, &changes)).await?).await?;
-        all.retain(|container| !is_hidden(&app, container));
-        crate::engine::attached::until_observed(&app).await;
-    }
-
-    let additions = Additions::new(&app);
-    for task in additions.tasks().filter(|task| task.is_process) {
-        if (with_ended || !task.task.has_ended()) && matches_process(&filters, task) {
-            all.push(process::summary(task));
-        }
-    }
-    for container in &mut all {
-        additions.add_to_summary(container);
-    }
-
     let network_ids = network_ids(&app, &filters).await;
-    all.retain(|container| matches_own(&filters, is_task, &network_ids, container));
-    // As in Docker, it is enough for either `expose` or `publish` to match.
-    all.retain(|container| ports.is_empty() || ports.iter().any(|port| port.matches(container)));
+    let complete = |additions: &Additions<'_>, mut all: Vec<ContainerSummary>| {
+        for container in &mut all {
+            additions.add_to_summary(container);
+        }
+        all.retain(|container| matches_own(&filters, is_task, &network_ids, container));
+        // As in Docker, it is enough for either `expose` or `publish` to match.
+        all.retain(|container| {
+            ports.is_empty() || ports.iter().any(|port| port.matches(container))
+        });
+        all
+    };
+
+    // We hide and filter some of the engine's containers, so we ask for more than the limit, and again if too few
+    // are left.
+    let mut engine_limit = limit.map(|limit| 2 * (limit + 1));
+    let (parts, _) = request.into_parts();
+    let (additions, mut all) = loop {
+        let mut listed: Vec<ContainerSummary> = Vec::new();
+        if let Some(engine) = app.engine() {
+            let number = engine_limit.map(|limit| limit.to_string());
+            let changes = [
+                ("all", if with_ended { "1" } else { "" }),
+                ("limit", &number.unwrap_or_default()),
+                ("filters", &filters.to_json_without(OWN_FILTERS)),
+            ];
+            let request = Request::from_parts(parts.clone(), Body::empty());
+            listed = read_json(engine.forward(with_params(request, &changes)).await?).await?;
+            crate::engine::attached::until_observed(&app).await;
+        }
+
+        let is_complete = engine_limit.is_none_or(|limit| listed.len() < limit);
+        listed.retain(|container| !is_hidden(&app, container));
+        let additions = Additions::new(&app, None);
+        let all = complete(&additions, listed);
+        if is_complete || Some(all.len()) >= limit {
+            break (additions, all);
+        }
+        engine_limit = engine_limit.map(|limit| 8 * limit);
+    };
+
+    let processes = additions.tasks().filter(|task| {
+        task.is_process && (with_ended || !task.task.has_ended()) && matches_process(&filters, task)
+    });
+    all.extend(complete(
+        &additions,
+        processes.map(process::summary).collect(),
+    ));
+
     all.sort_by_key(|container| Reverse(container.created));
     all.truncate(limit.unwrap_or(usize::MAX));
     Ok(Json(all))
@@ -93,7 +117,7 @@ fn matches_process(filters: &Filters, own: &OwnTask) -> bool {
     // Docker's container names start with a slash, so filters such as `^/web` have to match too.
     (filters.substring("name", &name) || filters.substring("name", &format!("/{name}")))
         && filters.any_value("id", |wanted| {
-            own.container.id.starts_with(wanted) || is_default_hostname(own, wanted)
+            own.container.id.starts_with(wanted) || is_default_hostname(&own.task, wanted)
         })
         && filters.labels("label", &own.labels)
         && filters.exact("status", process::state(own))

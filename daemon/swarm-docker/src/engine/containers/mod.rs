@@ -23,8 +23,9 @@ use swarm_state::spec::Availability;
 use self::additions::Additions;
 pub(crate) use self::list::{disk_usage, list};
 pub(crate) use self::prune::prune;
+use super::client::unless_not_found;
 use super::kind::{is_running, task_of};
-use super::lookup::{Container, find};
+use super::lookup::{Container, find, find_with};
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::Params;
@@ -54,8 +55,12 @@ pub(crate) async fn request(
     let rest = request.uri().path().trim_start_matches("/containers/");
     let path = rest.trim_start_matches('/').to_owned();
     let (term, action) = path.split_once('/').unwrap_or((&path, ""));
+    let term = decoded(term);
+    if request.method() == Method::GET && action == "json" {
+        return inspect(&app, &term, &params, request).await;
+    }
 
-    match find(&app, &decoded(term)).await {
+    match find(&app, &term).await {
         Ok(Container::OfEngine(engine, details)) => {
             if action == "attach" && params.flag("stream") {
                 check_attach(&details)?;
@@ -77,6 +82,27 @@ pub(crate) async fn request(
     }
 }
 
+/// `docker inspect`. The client's own request serves as the lookup, so the engine is asked only once.
+async fn inspect(
+    app: &AppState,
+    term: &str,
+    params: &Params,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let found = find_with(app, term, |engine| async move {
+        unless_not_found(read_json(engine.forward(request).await?).await)
+    });
+    match found.await? {
+        Container::OfEngine(engine, mut details) => {
+            attached::record_of(app, &details).await;
+            Additions::new(app, Some(&details.id)).add_to_details(&mut details);
+            super::instances::add_to_container(app, &engine, &mut details).await?;
+            Ok(Json(details).into_response())
+        }
+        Container::Process(task) => process::answer(app, &task, &Method::GET, "json", params).await,
+    }
+}
+
 async fn forward(
     app: &AppState,
     engine: &Engine,
@@ -95,12 +121,6 @@ async fn forward(
     };
 
     match (request.method().as_str(), action, task) {
-        ("GET", "json", _) => {
-            let mut container = read_json(engine.forward(request).await?).await?;
-            Additions::new(app).add_to_details(&mut container);
-            super::instances::add_to_container(app, engine, &mut container).await?;
-            Ok(Json(container).into_response())
-        }
         ("GET", "stats", _) if is_joined || record.is_some() => Ok(stats::with_interfaces(
             engine.forward(request).await?,
             details,

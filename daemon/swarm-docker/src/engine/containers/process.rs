@@ -32,7 +32,7 @@ pub(super) async fn answer(
     let status = match (method.as_str(), action) {
         ("GET", "json") => {
             let mut container = details(own);
-            Additions::new(app).add_to_details(&mut container);
+            Additions::new(app, Some(&container.id)).add_to_details(&mut container);
             return Ok(Json(container).into_response());
         }
         ("GET", "logs") => return logs::own_task_logs(app, &own.task, params).await,

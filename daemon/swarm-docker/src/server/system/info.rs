@@ -117,13 +117,8 @@ async fn ask_engine(app: &AppState, engine: &Engine) -> Result<SystemInfo, ApiEr
 
 /// Adds process tasks to the container counts, because `docker ps` lists them.
 fn count_processes(info: &mut SystemInfo, app: &AppState) {
-    for process in app
-        .node
-        .raw()
-        .own_tasks()
-        .iter()
-        .filter(|task| task.is_process)
-    {
+    let processes = app.node.raw().own_tasks(|_, _| true);
+    for process in processes.iter().filter(|task| task.is_process) {
         let has_ended = process.task.has_ended();
         count_container(info, if has_ended { "exited" } else { "running" });
     }
