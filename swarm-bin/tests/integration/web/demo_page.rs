@@ -17,6 +17,7 @@ fn a_visitor_causes_faults_and_sees_their_diagnosis() {
 
     the_swarm_appears(&browser);
     the_first_suggestion_of_trace_connects(&browser);
+    a_service_without_a_network_has_no_name(&cluster);
     the_search_selects_nodes(&browser);
     text_of_a_task_stays_text(&cluster, &browser);
     a_trace_is_drawn(&browser);
@@ -52,6 +53,11 @@ fn the_first_suggestion_of_trace_connects(browser: &Browser) {
     assert_eq!(browser.texts(".view .badge")[0], "connected");
 
     browser.reload();
+}
+
+fn a_service_without_a_network_has_no_name(cluster: &Cluster) {
+    let trace = cluster.swarm_bin(0, "trace helloworld helloworld:8080");
+    assert!(trace.stdout.contains("has no name in DNS"), "{trace:?}");
 }
 
 fn the_search_selects_nodes(browser: &Browser) {

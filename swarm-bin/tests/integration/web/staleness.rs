@@ -134,6 +134,7 @@ fn a_hidden_tab_says_so_in_its_title(browser: &Browser) {
         document.dispatchEvent(new Event('visibilitychange'))";
 
     browser.run(set_hidden, &["yes"]);
+    browser.wait_for_text(".connection", "last known");
     browser.wait_for_text(".notice", "in the background");
     assert!(browser.title().starts_with("Last known"));
 
