@@ -173,7 +173,7 @@ mod tests {
     fn requests_are_read_as_docker_reads_them() {
         let request = json!({
             "cmd": "true", "Env": [null], "LABELS": {"image": null},
-            "hostconfig": {"Binds": ["/a:/a"], "binds": ["/unseen:/b"]},
+            "hostconfig": {"Binds": ["/replaced:/b"], "binds": ["/a:/a"]},
             "NetworkingConfig": {"EndpointsConfig": {"app": null}},
         });
         let expected = json!({

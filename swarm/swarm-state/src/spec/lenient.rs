@@ -83,7 +83,7 @@ impl<'de, T: Field + Default> Visitor<'de> for ListVisitor<T> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Vec<T>, A::Error> {
         let mut list = Vec::new();
         while let Some(item) = items.next_element()? {
-            list.push(or_default(item));
+            list.push(or_empty(item));
         }
         Ok(list)
     }
@@ -104,15 +104,19 @@ impl<'de, T: Field + Default> Visitor<'de> for MapVisitor<T> {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
         let mut map = BTreeMap::new();
         while let Some((key, item)) = entries.next_entry()? {
-            map.insert(key, or_default(item));
+            map.insert(key, or_empty(item));
         }
         Ok(map)
     }
 }
 
 /// Go reads `null` in a list or a map as an empty string or object.
-fn or_default<T: Default>(item: Option<Lenient<T>>) -> T {
-    item.map(|Lenient(item)| item).unwrap_or_default()
+fn or_empty<T: Field + Default>(item: Option<Lenient<T>>) -> T {
+    match item {
+        Some(Lenient(item)) => item,
+        // Unlike the default of an object, one that was read from `{}` is written back without fields.
+        None => T::read(Extra::new()).unwrap_or_default(),
+    }
 }
 
 /// Reads `null` as the default.
