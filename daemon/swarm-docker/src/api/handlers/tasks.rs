@@ -2,7 +2,9 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
+use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
+use serde::Serializer as _;
 use swarm_api::TaskView;
 use swarm_state::object::{AttachmentGrant, Task, TaskState};
 use swarm_state::{NodeId, ServiceId, State as SwarmState};
@@ -24,15 +26,19 @@ pub(crate) async fn list(
         return Ok(Json(app.read(attachment_tasks)?).into_response());
     }
 
-    let tasks: Vec<TaskView> = app.read(|state| {
-        let matching = state
+    // Each view has a copy of its service's specification and networks, and takes several times as much memory as
+    // its JSON. They are therefore encoded one at a time.
+    let mut json = Vec::new();
+    app.read(|state| {
+        let views = state
             .tasks()
             .values()
-            .filter(|task| filter.matches(state, task));
-        let tasks = matching.map(|task| TaskView::new(state, task));
-        tasks.chain(filter.members(state)).collect()
-    })?;
-    Ok(Json(tasks).into_response())
+            .filter(|task| filter.matches(state, task))
+            .map(|task| TaskView::new(state, task))
+            .chain(filter.members(state));
+        serde_json::Serializer::new(&mut json).collect_seq(views)
+    })??;
+    Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
 /// As in Docker, this is how a manager's clients find the standalone containers of other nodes.
