@@ -2,13 +2,13 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use rustls::sign::SingleCertAndKey;
+use swarm_node::unstable::security::pem_files::{read_identity, read_roots};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
@@ -46,34 +46,16 @@ fn server_name(address: &str) -> io::Result<ServerName<'static>> {
 }
 
 fn tls_config(files: &TlsFiles) -> io::Result<ClientConfig> {
-    let mut roots = RootCertStore::empty();
-    for root in read_certificates(&files.ca)? {
-        roots
-            .add(root)
-            .map_err(|error| invalid(&files.ca, &error))?;
-    }
+    let roots = read_roots(&files.ca).map_err(io::Error::other)?;
+    let identity = read_identity(&files.certificate, &files.key).map_err(io::Error::other)?;
 
-    let chain = read_certificates(&files.certificate)?;
-    let key =
-        PrivateKeyDer::from_pem_file(&files.key).map_err(|error| invalid(&files.key, &error))?;
-
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .and_then(|builder| {
-            builder
-                .with_root_certificates(roots)
-                .with_client_auth_cert(chain, key)
-        })
-        .map_err(|error| invalid(&files.certificate, &error))
-}
-
-fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    certificates.map_err(|error| invalid(path, &error))
-}
-
-fn invalid(path: &Path, reason: &dyn std::error::Error) -> io::Error {
-    io::Error::other(format!("cannot use {} for TLS: {reason}", path.display()))
+        .map_err(io::Error::other)?
+        .with_root_certificates(roots)
+        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+    Ok(config)
 }
 
 /// Runs `swarm-bin system dial-stdio` on the remote host and returns a socket connected to its stdin and

@@ -3,17 +3,23 @@
 //! Refusing new connections at a limit would let slow clients lock everyone else out. Instead, we close the
 //! connection that has kept the server waiting the longest, among those of the address with the most such
 //! connections. A flood therefore displaces only itself.
+//!
+//! Every client keeps the server waiting for a moment when its response is larger than the socket's buffer. Such a
+//! response therefore waits for room, and only displaces clients that have stopped reading.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Waker;
+use std::task::{Wake, Waker};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use tokio::time::Instant;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::large_responses::LargeResponses;
 
 /// The open connections of a listener.
 #[derive(Debug, Default)]
@@ -21,6 +27,8 @@ pub(super) struct Connections {
     table: Mutex<Table>,
     /// A lower limit for the clients that have not shown a certificate.
     max_anonymous: Option<usize>,
+    /// Notified when a large response finds no room.
+    crowded: Notify,
 }
 
 /// One connection. It counts as open until it is dropped.
@@ -28,7 +36,7 @@ pub(super) struct Connections {
 pub(super) struct Connection {
     id: u64,
     all: Arc<Connections>,
-    signal: Arc<CloseSignal>,
+    signal: Arc<Signal>,
 }
 
 /// What the server is waiting for from the client.
@@ -38,6 +46,8 @@ pub(super) enum Wait {
     Request,
     /// The next part of a request's body.
     Body,
+    /// Other clients must read their large responses before there is room for this one's.
+    Room,
     /// The client must read before the server can write more.
     Reader,
 }
@@ -48,6 +58,7 @@ struct Table {
     next_id: u64,
     /// An upper bound on the entries' total memory: the last exact count plus everything added since.
     memory_bound: usize,
+    large: LargeResponses,
 }
 
 #[derive(Debug, Default)]
@@ -57,16 +68,23 @@ struct Entry {
     has_certificate: bool,
     /// When each wait began. Empty when it is the server's turn, such as during a quiet event stream.
     waits: BTreeMap<Wait, Instant>,
-    /// Bytes currently buffered.
+    /// Whether an earlier response has ended.
+    is_reused: bool,
+    /// Whether the client has read any part of its large response.
+    has_read: bool,
+    /// Bytes currently buffered, apart from a large response.
     request_len: usize,
     response_len: usize,
-    signal: Arc<CloseSignal>,
+    signal: Arc<Signal>,
 }
 
-/// Tells the reader and the writer of a connection that it was closed.
+/// Tells the reader and the writer of a connection that it was closed, and the writer that it can continue.
 #[derive(Debug, Default)]
-struct CloseSignal {
+struct Signal {
     is_closed: AtomicBool,
+    /// Whether the socket has become writable since the last write. A busy server may take long to write again,
+    /// which is not the client's fault.
+    is_writable: AtomicBool,
     reader: AtomicWaker,
     writer: AtomicWaker,
 }
@@ -76,6 +94,7 @@ impl Connections {
         Self {
             table: Mutex::default(),
             max_anonymous,
+            crowded: Notify::new(),
         }
     }
 
@@ -85,11 +104,11 @@ impl Connections {
         let mut table = self.lock();
         if let Some(max) = self.max_anonymous
             && table.anonymous_count() >= max
-            && !table.close_slowest(|entry| !entry.has_certificate)
+            && !table.close_slowest(|_, entry| !entry.has_certificate)
         {
             return None;
         }
-        if table.entries.len() >= MAX_CONNECTIONS && !table.close_slowest(|_| true) {
+        if table.entries.len() >= MAX_CONNECTIONS && !table.close_slowest(|_, _| true) {
             return None;
         }
 
@@ -112,6 +131,23 @@ impl Connections {
         self.lock()
             .entries
             .retain(|_, entry| !entry.has_expired(now));
+    }
+
+    /// Closes the connections that have stopped reading a large response, whenever their memory is needed.
+    pub(super) async fn make_room(&self) -> ! {
+        loop {
+            self.crowded.notified().await;
+
+            // A busy runtime polls the sockets rarely, but always before it fires a timer. After sleeping, we
+            // therefore know who had read when the sleep began.
+            loop {
+                let known_until = Instant::now();
+                sleep(STALL_CHECK_INTERVAL).await;
+                if self.lock().make_room(known_until) {
+                    break;
+                }
+            }
+        }
     }
 
     /// Closes all connections, including upgraded ones.
@@ -149,7 +185,7 @@ impl Connection {
     /// Records that the client has accepted data, which also restarts the timer for its next request.
     pub(super) fn record_write(&self) {
         if let Some(entry) = self.all.lock().entries.get_mut(&self.id) {
-            entry.waits.remove(&Wait::Reader);
+            entry.has_read |= entry.waits.remove(&Wait::Reader).is_some();
             if let Some(since) = entry.waits.get_mut(&Wait::Request) {
                 *since = Instant::now();
             }
@@ -176,6 +212,52 @@ impl Connection {
         }
     }
 
+    /// Accounts for a large response if there is room for it, and returns whether there is.
+    pub(super) fn try_hold(&self, len: usize) -> bool {
+        let mut table = self.all.lock();
+        let has_room = table.large.has_room(len);
+        if has_room {
+            table.hold(self.id, len);
+        }
+        has_room
+    }
+
+    /// Accounts for a large response, even if there is no room for it.
+    pub(super) fn hold(&self, len: usize) {
+        self.all.lock().hold(self.id, len);
+        self.all.crowded.notify_one();
+    }
+
+    /// Waits until this much memory has been set aside for the connection's response.
+    pub(super) async fn wait_for_room(&self, len: usize) {
+        let admitted = self.all.lock().enqueue(self.id, len);
+        self.all.crowded.notify_one();
+
+        self.start_wait(Wait::Room);
+        let _ = admitted.await; // the queue outlives this connection
+        self.end_wait(Wait::Room);
+    }
+
+    /// Frees the memory of the response, and starts the timer for the next request.
+    pub(super) fn end_response(&self) {
+        let mut table = self.all.lock();
+        table.large.release(self.id);
+        if let Some(entry) = table.entries.get_mut(&self.id) {
+            entry.is_reused = true;
+            entry
+                .waits
+                .entry(Wait::Request)
+                .or_insert_with(Instant::now);
+        }
+    }
+
+    /// Returns the waker with which to attempt a write. It wakes the one given to
+    /// [`is_closed_for_writer`](Self::is_closed_for_writer).
+    pub(super) fn begin_write(&self) -> Waker {
+        self.signal.is_writable.store(false, Ordering::SeqCst);
+        Arc::clone(&self.signal).into()
+    }
+
     /// Whether the connection is closed. The waker is registered first, so that a concurrent close cannot be
     /// missed.
     pub(super) fn is_closed_for_reader(&self, waker: &Waker) -> bool {
@@ -192,11 +274,35 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.all.lock().entries.remove(&self.id);
+        self.all.lock().close(self.id);
     }
 }
 
 impl Table {
+    fn hold(&mut self, id: u64, len: usize) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.has_read = false;
+        }
+        self.large.hold(id, len);
+        self.limit_memory(id, len);
+    }
+
+    fn enqueue(&mut self, id: u64, len: usize) -> oneshot::Receiver<()> {
+        let is_reused = self.entries.get(&id).is_some_and(|entry| entry.is_reused);
+        self.large.enqueue(id, len, is_reused)
+    }
+
+    /// Closes stalled connections until all large responses have room, and returns whether they have.
+    fn make_room(&mut self, now: Instant) -> bool {
+        self.large.remove_cancelled();
+        while self.large.is_crowded() {
+            if !self.close_slowest(|is_large, entry| is_large && entry.is_stalled(now)) {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Closes slow connections until the total is within the limit. `active` is excluded, so a single body
     /// may exceed it.
     fn limit_memory(&mut self, active: u64, added: usize) {
@@ -210,8 +316,9 @@ impl Table {
         // Take the active connection out of the table so that it cannot be evicted. Hold on to its entry, because
         // dropping it would close the connection.
         let own = self.entries.remove(&active);
+        let now = Instant::now();
         while self.memory() > MAX_MEMORY {
-            if !self.close_slowest(|entry| entry.memory() > 0) {
+            if !self.close_slowest(|is_large, entry| entry.can_give_up_memory(is_large, now)) {
                 break;
             }
         }
@@ -220,7 +327,7 @@ impl Table {
     }
 
     fn memory(&self) -> usize {
-        self.entries.values().map(Entry::memory).sum()
+        self.large.memory() + self.entries.values().map(Entry::memory).sum::<usize>()
     }
 
     fn anonymous_count(&self) -> usize {
@@ -229,10 +336,14 @@ impl Table {
     }
 
     /// Closes the slowest candidate of the address that has the most. Returns whether there was one.
-    fn close_slowest(&mut self, is_candidate: impl Fn(&Entry) -> bool) -> bool {
+    ///
+    /// The first argument of `is_candidate` says whether the connection holds a large response.
+    fn close_slowest(&mut self, is_candidate: impl Fn(bool, &Entry) -> bool) -> bool {
         let mut by_source: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (id, entry) in self.entries.iter().filter(|(_, entry)| is_candidate(entry)) {
-            if let Some(since) = entry.waits.values().min() {
+        for (id, entry) in &self.entries {
+            if is_candidate(self.large.is_held_by(*id), entry)
+                && let Some(since) = entry.waits.values().min()
+            {
                 by_source
                     .entry(entry.source)
                     .or_default()
@@ -249,14 +360,41 @@ impl Table {
         };
 
         tracing::debug!("too many slow clients: closing the connection of the slowest one");
-        self.entries.remove(&id);
+        self.close(id);
         true
+    }
+
+    fn close(&mut self, id: u64) {
+        self.entries.remove(&id);
+        self.large.release(id);
     }
 }
 
 impl Entry {
     const fn memory(&self) -> usize {
         self.request_len + self.response_len
+    }
+
+    fn can_give_up_memory(&self, holds_large_response: bool, now: Instant) -> bool {
+        if holds_large_response {
+            self.is_stalled(now)
+        } else {
+            self.memory() > 0
+        }
+    }
+
+    /// Whether the client has stopped reading.
+    fn is_stalled(&self, now: Instant) -> bool {
+        let Some(since) = self.waits.get(&Wait::Reader) else {
+            return false;
+        };
+
+        let patience = if self.has_read {
+            READ_PATIENCE
+        } else {
+            FIRST_READ_PATIENCE
+        };
+        now.duration_since(*since) >= patience && !self.signal.is_writable.load(Ordering::SeqCst)
     }
 
     fn has_expired(&self, now: Instant) -> bool {
@@ -267,7 +405,7 @@ impl Entry {
         };
         let timeout = match wait {
             Wait::Request => REQUEST_TIMEOUT,
-            Wait::Body | Wait::Reader => STREAM_TIMEOUT,
+            Wait::Body | Wait::Room | Wait::Reader => STREAM_TIMEOUT,
         };
         now.duration_since(*since) >= timeout
     }
@@ -282,6 +420,13 @@ impl Drop for Entry {
     }
 }
 
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.is_writable.store(true, Ordering::SeqCst);
+        self.writer.wake();
+    }
+}
+
 /// Connections per listener.
 const MAX_CONNECTIONS: usize = 1024;
 /// Bytes of requests and responses that a listener keeps in memory for slow clients.
@@ -290,10 +435,18 @@ const MAX_MEMORY: usize = 32 << 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a body may stall. This is generous to allow for pipelines such as `docker logs | less`.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a client may take to begin reading a large response while its memory is needed.
+const FIRST_READ_PATIENCE: Duration = Duration::from_millis(500);
+/// How long it may then pause. A socket becomes writable only after much of its buffer has been read.
+const READ_PATIENCE: Duration = Duration::from_secs(2);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
+    use crate::server::large_responses::BUDGET;
 
     #[test]
     fn only_connections_that_wait_for_their_clients_expire() {
@@ -369,6 +522,45 @@ mod tests {
             [&idle, &first, &second, &active].map(is_closed),
             [false, true, false, false]
         );
+    }
+
+    #[test]
+    fn a_large_response_displaces_only_clients_that_have_stopped_reading() {
+        let all = Arc::new(Connections::default());
+        let holders = [(); 3].map(|()| all.add(None).unwrap());
+        let [_, paused, neglected] = &holders;
+        for holder in &holders {
+            assert!(holder.try_hold(BUDGET / 3));
+            holder.start_wait(Wait::Reader);
+        }
+        paused.record_write();
+        paused.start_wait(Wait::Reader);
+        neglected.begin_write().wake();
+
+        let newcomer = all.add(None).unwrap();
+        let mut admitted = std::pin::pin!(newcomer.wait_for_room(BUDGET));
+        assert!(admitted.as_mut().now_or_never().is_none());
+
+        for (after, expected) in [
+            (FIRST_READ_PATIENCE, [true, false, false]),
+            (STREAM_TIMEOUT, [true, true, false]),
+        ] {
+            all.lock().make_room(Instant::now() + after);
+            assert_eq!(holders.each_ref().map(is_closed), expected);
+        }
+        assert!(admitted.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_response_beyond_the_limit_survives_other_requests() {
+        let all = Arc::new(Connections::default());
+        let [large, other] = [(); 2].map(|()| all.add(None).unwrap());
+        assert!(large.try_hold(2 * MAX_MEMORY));
+        large.start_wait(Wait::Reader);
+
+        other.set_response_len(100);
+        assert!(all.lock().make_room(Instant::now() + STREAM_TIMEOUT));
+        assert!(!is_closed(&large));
     }
 
     fn is_closed(connection: &Connection) -> bool {

@@ -8,7 +8,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
@@ -20,8 +20,9 @@ use tokio_rustls::TlsAcceptor;
 use tracing::Instrument as _;
 
 use super::connections::{Connection, Wait};
-use super::listener::{MutualTls, Socket};
-use super::watched::{RequestBody, ResponseBody, WatchedSocket};
+use super::listener::Socket;
+use super::tls::MutualTls;
+use super::watched::{Content, RequestBody, ResponseBody, WatchedSocket};
 use crate::api::error::ApiError;
 use crate::api::extract::BodyMeter;
 
@@ -76,7 +77,7 @@ impl HttpServer {
                 tokio::select! {
                     biased;
                     () = reply.closed(), if is_cancellable => {}
-                    response = self.clone().answer(request, Arc::clone(&connection)) => drop(reply.send(response)),
+                    response = self.answer(request, Arc::clone(&connection)) => drop(reply.send(response)),
                 }
             }
         };
@@ -103,24 +104,61 @@ impl HttpServer {
             http.await
         };
 
-        let (result, ()) = tokio::join!(http, handlers);
+        // The handlers come first, so that a response is written at once. Otherwise it would wait in memory,
+        // unaccounted for, while all other connections build theirs.
+        let ((), result) = tokio::join!(biased; handlers, http);
         result.map_err(io::Error::other)
     }
 
-    async fn answer(self, request: Request<Incoming>, connection: Arc<Connection>) -> Response {
+    async fn answer(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Response {
         // A connection that waits for nothing is never evicted, and a stranger's request must not earn that.
         if !matches!(self.access, Access::Public) {
             connection.end_wait(Wait::Request);
         }
 
+        let (head, body) = request.into_parts();
+        let repeatable = (head.method.is_safe() && body.is_end_stream()).then(|| head.clone());
+        let request = Request::from_parts(head, Body::new(body));
+        let mut response = self.route(request, &connection).await;
+
+        // No further request follows an upgrade, so skip the wrapper that would start the idle timeout.
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            return response.map(|_| Body::empty());
+        }
+
+        if let Some(len) = response.body().large_len()
+            && !connection.try_hold(len)
+        {
+            if let Some(head) = repeatable {
+                drop(response);
+                connection.wait_for_room(len).await;
+                response = self
+                    .route(Request::from_parts(head, Body::empty()), &connection)
+                    .await;
+            }
+            connection.hold(response.body().large_len().unwrap_or(0));
+        }
+        response.map(|content| {
+            Body::new(ResponseBody {
+                content,
+                connection,
+            })
+        })
+    }
+
+    async fn route(
+        &self,
+        request: Request<Body>,
+        connection: &Arc<Connection>,
+    ) -> Response<Content> {
         let mut request = request.map(|body| RequestBody {
-            body: Body::new(body),
-            connection: Arc::clone(&connection),
+            body,
+            connection: Arc::clone(connection),
         });
 
         // Handlers report the size of the bodies that they buffer through this meter. It holds a weak
         // reference, so that it does not keep the connection alive.
-        let metered = Arc::downgrade(&connection);
+        let metered = Arc::downgrade(connection);
         request
             .extensions_mut()
             .insert(BodyMeter(Arc::new(move |len| {
@@ -133,16 +171,13 @@ impl HttpServer {
             if let Err(error) = self.access.check(request.headers()) {
                 return error.into_response();
             }
-            let Ok(response) = TowerToHyperService::new(self.router).call(request).await;
+            let Ok(response) = TowerToHyperService::new(self.router.clone())
+                .call(request)
+                .await;
             response
         })
         .await;
-
-        // No further request follows an upgrade, so skip the wrapper that would start the idle timeout.
-        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return response;
-        }
-        response.map(|body| Body::new(ResponseBody { body, connection }))
+        response.map(Content::new)
     }
 }
 

@@ -2,17 +2,14 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
+
+use super::tls::MutualTls;
 
 /// A socket for [`serve_all`](crate::serve_all): a `UnixListener`, or a TCP port.
 #[derive(Debug)]
@@ -25,18 +22,6 @@ pub(super) enum Transport {
     Tls(TcpListener, MutualTls),
     /// Serves only metrics, not the API.
     Metrics(TcpListener),
-}
-
-/// A server certificate, plus the CA that client certificates must be signed by.
-#[derive(Clone, Debug)]
-pub struct MutualTls(pub(super) Arc<ServerConfig>);
-
-/// The error from loading a TLS certificate or key file.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot use {} for TLS: {reason}", path.display())]
-pub struct TlsFileError {
-    path: PathBuf,
-    reason: String,
 }
 
 /// A socket of any kind.
@@ -113,50 +98,6 @@ impl Listener {
 impl From<UnixListener> for Listener {
     fn from(listener: UnixListener) -> Self {
         Self(Transport::Unix(listener))
-    }
-}
-
-impl MutualTls {
-    /// Loads the PEM files that correspond to dockerd's `--tlscacert`, `--tlscert` and `--tlskey`.
-    ///
-    /// # Errors
-    ///
-    /// A file is missing or invalid, or the key does not belong to the certificate.
-    pub fn load(ca: &Path, certificate: &Path, key: &Path) -> Result<Self, TlsFileError> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-
-        let mut roots = RootCertStore::empty();
-        for root in read_certificates(ca)? {
-            roots.add(root).map_err(|error| invalid(ca, error))?;
-        }
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
-            .build()
-            .map_err(|error| invalid(ca, error))?;
-
-        let chain = read_certificates(certificate)?;
-        let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(key, error))?;
-        let config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .and_then(|builder| {
-                builder
-                    .with_client_cert_verifier(verifier)
-                    .with_single_cert(chain, private_key)
-            })
-            .map_err(|error| invalid(certificate, error))?;
-        Ok(Self(Arc::new(config)))
-    }
-}
-
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
-    let certificates: Result<Vec<_>, pem::Error> =
-        CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    certificates.map_err(|error| invalid(path, error))
-}
-
-fn invalid(path: &Path, reason: impl ToString) -> TlsFileError {
-    TlsFileError {
-        path: path.to_owned(),
-        reason: reason.to_string(),
     }
 }
 

@@ -2,10 +2,13 @@
 
 mod connections;
 mod http;
+mod large_responses;
 mod listener;
 mod routes;
 mod socket;
 mod system;
+mod tls;
+mod turns;
 mod watched;
 mod web;
 
@@ -14,6 +17,7 @@ use std::{
     io,
     panic::resume_unwind,
     path::PathBuf,
+    pin::pin,
     sync::{Arc, LazyLock},
     time::Duration,
 };
@@ -43,9 +47,11 @@ use crate::{
 };
 use connections::Connections;
 use http::{Access, HttpServer};
+pub use listener::Listener;
 use listener::Transport;
-pub use listener::{Listener, MutualTls, TlsFileError};
 pub use socket::listen;
+pub use swarm_node::unstable::security::pem_files::TlsFileError;
+pub use tls::MutualTls;
 use tracing::Instrument;
 pub use web::WebServer;
 
@@ -101,8 +107,8 @@ pub async fn serve(
 /// Like [`serve`], on several sockets. Plugins must use the first unix socket.
 ///
 /// To keep slow clients from exhausting the node, each listener allows 1,024 connections and buffers about 32
-/// MiB of bodies. At either limit it disconnects the client that has kept it waiting the longest. Headers
-/// must arrive within 30 s, and a body may stall for at most 10 minutes. Only 128 connections may be in their
+/// MiB of bodies. At either limit it disconnects the client that has kept it waiting the longest, and a large
+/// response waits for room. Headers must arrive within 30 s, and a body may stall for at most 10 minutes. Only 128 connections may be in their
 /// TLS handshake, and a listener for metrics allows 32 in all.
 ///
 /// # Errors
@@ -226,6 +232,7 @@ async fn accept_connections(listener: Listener, mut server: HttpServer) {
     let connections = Arc::new(Connections::new(server.access.max_anonymous_connections()));
     let mut tasks = JoinSet::new();
     let mut timeout_checks = interval(TIMEOUT_CHECK_INTERVAL);
+    let mut make_room = pin!(connections.make_room());
 
     loop {
         let accepted = tokio::select! {
@@ -239,6 +246,7 @@ async fn accept_connections(listener: Listener, mut server: HttpServer) {
                 connections.close_expired(now);
                 continue;
             }
+            never = &mut make_room => match never {},
             _ = server.shutdown.changed() => break,
         };
 

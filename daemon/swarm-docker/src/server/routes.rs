@@ -1,5 +1,7 @@
 //! The routes of the API.
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
@@ -20,7 +22,7 @@ use crate::{
         },
     },
     engine::{self, compatibility, containers, distribution},
-    server::system,
+    server::{system, turns::take_turn},
 };
 
 /// Returns all routes, without the prefix `/v1.NN`.
@@ -142,8 +144,9 @@ fn network_routes(app: &AppState) -> Router<AppState> {
         .route("/ipam/audit", get(ipam::audit)) // extension
         .route("/ipam/explain", get(ipam::explain)) // extension
         .route_layer(from_fn_with_state(app.clone(), read_barrier))
-        // The last layer runs first, so requests for the engine's networks never wait for the barrier.
+        // A later layer runs first, so requests for the engine's networks never wait for the barrier.
         .route_layer(from_fn_with_state(app.clone(), engine::networks::combine))
+        .route_layer(from_fn_with_state(Arc::default(), take_turn))
 }
 
 fn service_routes(app: &AppState) -> Router<AppState> {
@@ -192,6 +195,7 @@ fn container_routes() -> Router<AppState> {
         .route("/containers/{*rest}", any(containers::request))
         .route("/system/df", get(containers::disk_usage))
         .route("/distribution/{*rest}", get(distribution::inspect))
+        .route_layer(from_fn_with_state(Arc::default(), take_turn))
 }
 
 /// Routes that are forwarded to the engine. The handlers only run on a node that has none.

@@ -3,9 +3,10 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use axum::body::{Body, Bytes, HttpBody};
+use futures_util::stream;
 use hyper::body::{Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -28,8 +29,61 @@ pub(super) struct RequestBody {
 /// A response body. Dropping it starts the timer for the next request.
 #[derive(Debug)]
 pub(super) struct ResponseBody {
-    pub(super) body: Body,
+    pub(super) content: Content,
     pub(super) connection: Arc<Connection>,
+}
+
+/// The content of a response, of which a large part may be in memory.
+#[derive(Debug)]
+pub(super) struct Content {
+    buffered: Bytes,
+    rest: Body,
+}
+
+impl Content {
+    pub(super) fn new(mut body: Body) -> Self {
+        // A length alone does not mean that the body is in memory, because the engine's streams may have one too.
+        let mut buffered = Bytes::new();
+        if body.size_hint().lower() > MAX_SMALL_LEN as u64 {
+            match Pin::new(&mut body).poll_frame(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(Some(Ok(frame))) => buffered = frame.into_data().unwrap_or_default(),
+                Poll::Ready(Some(Err(error))) => {
+                    body = Body::from_stream(stream::iter([Err::<Bytes, _>(error)]))
+                }
+                Poll::Ready(None) | Poll::Pending => {}
+            }
+        }
+
+        // An encoder doubles its buffer as it goes, so the spare capacity may be as large as what we account for.
+        if !buffered.is_empty() {
+            buffered = Vec::from(buffered).into_boxed_slice().into();
+        }
+        Self {
+            buffered,
+            rest: body,
+        }
+    }
+
+    /// The length, if the content is large and all of it is in memory.
+    pub(super) fn large_len(&self) -> Option<usize> {
+        let len = self.buffered.len();
+        (len > MAX_SMALL_LEN && self.rest.is_end_stream()).then_some(len)
+    }
+
+    fn poll_frame(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if self.buffered.is_empty() {
+            return Pin::new(&mut self.rest).poll_frame(context);
+        }
+
+        // hyper copies each frame into its buffer, which keeps its capacity until the connection ends.
+        let part = self
+            .buffered
+            .split_to(self.buffered.len().min(MAX_SMALL_LEN));
+        Poll::Ready(Some(Ok(Frame::data(part))))
+    }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for WatchedSocket<S> {
@@ -55,7 +109,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WatchedSocket<S> {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
 
-        let result = Pin::new(&mut self.socket).poll_write(context, bytes);
+        let waker = self.connection.begin_write();
+        let result = Pin::new(&mut self.socket).poll_write(&mut Context::from_waker(&waker), bytes);
         match result {
             Poll::Pending => self.connection.start_wait(Wait::Reader),
             Poll::Ready(_) => self.connection.record_write(),
@@ -114,9 +169,9 @@ impl HttpBody for ResponseBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = Pin::new(&mut self.body).poll_frame(context);
+        let frame = self.content.poll_frame(context);
 
-        // A frame stays in memory until the client has read it. Lists are one large frame.
+        // A frame stays in memory until the client has read it.
         if let Poll::Ready(Some(Ok(frame))) = &frame
             && let Some(bytes) = frame.data_ref()
         {
@@ -126,16 +181,23 @@ impl HttpBody for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.content.buffered.is_empty() && self.content.rest.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        let Content { buffered, rest } = &self.content;
+        match rest.size_hint().exact() {
+            Some(len) => SizeHint::with_exact(len + buffered.len() as u64),
+            None => SizeHint::default(),
+        }
     }
 }
 
 impl Drop for ResponseBody {
     fn drop(&mut self) {
-        self.connection.start_wait(Wait::Request);
+        self.connection.end_response();
     }
 }
+
+/// A response up to this size fits into the buffer of a socket.
+const MAX_SMALL_LEN: usize = 64 << 10;

@@ -103,6 +103,34 @@ fn thousands_of_slow_clients_take_bounded_memory_and_descriptors() {
 }
 
 #[test(slow, namespaces, programs("ip", "openssl"))]
+fn large_responses_reach_all_readers_and_take_bounded_memory_for_the_others() {
+    let daemon = Daemon::start("");
+    let config = format!(r#"{{"Name":"large","Data":"{}"}}"#, "AAAA".repeat(330_000));
+    let mut socket = send(&daemon, &(post_head(config.len()) + &config));
+    assert_eq!(read_status(&mut socket), 201);
+    let memory = peak_memory(&daemon);
+
+    // Each group asks for more than the limit, and all at once.
+    let request = "GET /configs HTTP/1.1\r\nConnection: close\r\n\r\n";
+    let _never_read = Vec::from_iter((0..70).map(|_| send(&daemon, request)));
+    std::thread::scope(|scope| {
+        for _ in 0..30 {
+            scope.spawn(|| {
+                let mut response = String::new();
+                send(&daemon, request)
+                    .read_to_string(&mut response)
+                    .unwrap();
+                assert!(response.len() > config.len(), "{} bytes", response.len());
+            });
+        }
+    });
+
+    // The allocator, and the responses that are being built, add to the 32 MiB.
+    let added = peak_memory(&daemon) - memory;
+    assert!(added < 64 << 20, "{added} bytes");
+}
+
+#[test(slow, namespaces, programs("ip", "openssl"))]
 fn unfinished_headers_and_handshakes_time_out() {
     let daemon = Daemon::start(WITH_TLS);
     let mut handshake = TcpStream::connect(("127.0.0.1", PORT)).unwrap();

@@ -3,6 +3,7 @@
 mod access;
 mod hostile;
 mod streams;
+mod tls_files;
 
 use std::fs;
 use std::path::PathBuf;

@@ -16,6 +16,8 @@ pub mod ca;
 mod data_key;
 pub mod identity;
 mod node_key;
+#[cfg(feature = "unstable")]
+pub mod pem_files;
 mod sealer;
 pub mod store;
 pub mod tls;
