@@ -29,7 +29,7 @@ use crate::api::{
 pub(crate) struct Engine {
     status: EngineStatus,
     client: Client,
-    /// Runs the upgraded connections, which outlive their requests.
+    /// Runs what outlives a request, such as an upgraded connection.
     pub(super) tasks: Spawner,
 }
 

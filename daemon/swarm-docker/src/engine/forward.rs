@@ -16,6 +16,7 @@ use tokio::io::{self, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::time::timeout;
 
 use super::Engine;
+use super::upload::Upload;
 use crate::api::app::workers::EngineCall;
 use crate::api::error::ApiError;
 use crate::api::version::ApiVersion;
@@ -41,6 +42,8 @@ impl Engine {
             remove_connection_headers(request.headers_mut());
         }
 
+        let tasks = self.tasks.clone();
+        let request = request.map(|body| Body::new(Upload { body, tasks }));
         let mut response = self.send(connection, request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let joined = join_upgraded(client, upgrade::on(&mut response));

@@ -25,6 +25,7 @@ mod mount_lists;
 mod network_lookup;
 pub(crate) mod networks;
 mod newer_options;
+mod upload;
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;

@@ -11,6 +11,12 @@ fn the_docker_command_reaches_dockerd_through_our_socket() {
     networks_and_events(&node);
     compose(&node);
 
+    // The engine refuses this while the client is still sending.
+    for _ in 0..10 {
+        let import = "head -c 20000000 /dev/zero | docker import -c 'WRONG word' -";
+        expect_error(&node, import, "is not a valid change command");
+    }
+
     node.sh("mkdir kit; echo from-buildkit > kit/file");
     node.sh("printf 'FROM scratch\\nCOPY file /\\n' | docker buildx build -o out -f - kit");
     assert_eq!(node.sh("cat out/file"), "from-buildkit");
