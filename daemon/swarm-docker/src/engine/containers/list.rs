@@ -49,8 +49,8 @@ pub(crate) async fn list(
         all
     };
 
-    // We hide and filter some of the engine's containers, so we ask for more than the limit, and again if too few
-    // are left.
+    // We hide and filter some of the engine's containers, so we ask for more than the limit, and then for all if too
+    // few are left.
     let mut engine_limit = limit.map(|limit| 2 * (limit + 1));
     let (parts, _) = request.into_parts();
     let (additions, mut all) = loop {
@@ -74,7 +74,7 @@ pub(crate) async fn list(
         if is_complete || Some(all.len()) >= limit {
             break (additions, all);
         }
-        engine_limit = engine_limit.map(|limit| 8 * limit);
+        engine_limit = None;
     };
 
     let processes = additions.tasks().filter(|task| {
