@@ -189,7 +189,13 @@ pub(super) async fn create(
     // Whenever Docker lists a container whose image was given by name, it loads that image to see whether the name
     // still means the same. That is most of what a list costs, so we give the ID.
     body.image = image_id(shared, client).await?;
-    create_container(client, &name(task), &body).await
+    let name = name(task);
+    match create_container(client, &name, &body).await {
+        // The image has been pruned in between.
+        Err(error) if error.is_not_found() => body.image = image_id(shared, client).await?,
+        result => return result,
+    }
+    create_container(client, &name, &body).await
 }
 
 /// Imports the image if necessary, since `docker image prune` can remove it at any time.
