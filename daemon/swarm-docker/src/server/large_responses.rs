@@ -110,8 +110,9 @@ impl LargeResponses {
     }
 }
 
-/// The share of a listener's memory, which leaves the rest to request bodies, streams and small responses.
-pub(super) const BUDGET: usize = 24 << 20;
+/// The share of a listener's memory. The rest is for request bodies, streams, and the responses that are being built,
+/// each of which takes several times its size.
+pub(super) const BUDGET: usize = 12 << 20;
 
 #[cfg(test)]
 mod tests {
