@@ -33,7 +33,7 @@ Rows, which docs/benchmarks/commands.md describes:
   geometric_mean            of the medians of these ratios
 
 Examples:
-  swarm-bench commands                                takes about 6 minutes
+  swarm-bench commands                                takes about 9 minutes
   swarm-bench commands --only logs,tasks --rounds 1 --scales 1 --json")]
 pub(crate) struct CommandsArgs {
     /// Number of rounds
