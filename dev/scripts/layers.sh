@@ -80,7 +80,7 @@ while read -r crate folder; do
   [ ! -e "api/$crate.txt" ] || complain "$crate is internal; remove api/$crate.txt"
 done <<<"$internal"
 
-# Users get our dependencies from the registry, so we must build with the same ones (docs/decisions/0021).
+# Users get our dependencies from the registry, so we must build with the same ones (docs/decisions/0002).
 unpublished=$(git grep -nE '^\[(patch|replace)|\bgit *= *"' -- '*Cargo.toml' '*.cargo/config.toml' || true)
 [ -z "$unpublished" ] || complain "depend on published crates instead of"$'\n'"$unpublished"
 
