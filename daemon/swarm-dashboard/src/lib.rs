@@ -9,12 +9,6 @@
 //! tasks, so any server can mount them; `swarm-docker` does so for `swarm-bin`.
 #![forbid(unsafe_code)]
 
-#[cfg(test)]
-#[macro_use]
-extern crate test_harness;
-#[cfg(test)]
-use test_harness::main;
-
 mod clock;
 pub mod metrics;
 pub mod web;

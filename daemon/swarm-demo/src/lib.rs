@@ -16,12 +16,6 @@
 //! ```
 #![forbid(unsafe_code)]
 
-#[cfg(test)]
-#[macro_use]
-extern crate test_harness;
-#[cfg(test)]
-use test_harness::main;
-
 mod client;
 mod cluster;
 mod control;

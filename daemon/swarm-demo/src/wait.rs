@@ -38,8 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 mod tests {
     use super::*;
 
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
+    #[tokio::test]
     async fn the_check_is_repeated_until_success_or_timeout() {
         let mut calls = 0;
         let success = wait_until("x", Duration::from_secs(5), async || {

@@ -26,12 +26,6 @@
 //! ```
 #![forbid(unsafe_code)]
 
-#[cfg(test)]
-#[macro_use]
-extern crate test_harness;
-#[cfg(test)]
-use test_harness::main;
-
 mod network;
 mod queue;
 

@@ -10,12 +10,6 @@
 //! [`swarm_state::spec`].
 #![forbid(unsafe_code)]
 
-#[cfg(test)]
-#[macro_use]
-extern crate test_harness;
-#[cfg(test)]
-use test_harness::main;
-
 mod common;
 mod container;
 mod container_config;

@@ -16,12 +16,6 @@
 //! The feature `engine` adds the module of that name, a client for the host's Docker or Podman, and `socket_paths`.
 #![forbid(unsafe_code)]
 
-#[cfg(test)]
-#[macro_use]
-extern crate test_harness;
-#[cfg(test)]
-use test_harness::main;
-
 pub mod addresses;
 mod alarm;
 mod blocking;

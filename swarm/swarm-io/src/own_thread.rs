@@ -74,8 +74,7 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
+    #[tokio::test]
     async fn its_tasks_run_while_the_callers_runtime_is_busy_and_end_with_it() {
         let thread = OwnThread::start("test").unwrap();
         let (sender, ticks) = std::sync::mpsc::channel();

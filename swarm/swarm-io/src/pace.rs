@@ -123,8 +123,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    #[test]
-    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    #[tokio::test(start_paused = true)]
     async fn a_burst_passes_at_once_and_further_steps_keep_the_interval() {
         let mut pacer = Pacer::default();
 
@@ -144,8 +143,7 @@ mod tests {
         }
     }
 
-    #[test]
-    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    #[tokio::test(start_paused = true)]
     async fn loops_that_start_at_different_times_wake_up_together() {
         let wake_up = async |delay| {
             tokio::time::sleep(Duration::from_millis(delay)).await;

@@ -115,8 +115,7 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
+    #[tokio::test]
     async fn only_a_stream_is_paced() {
         for is_conversation in [false, true] {
             let (near, mut far) = UnixStream::pair().unwrap();
@@ -133,8 +132,7 @@ mod tests {
         }
     }
 
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
+    #[tokio::test]
     async fn a_write_that_waits_during_a_stream_is_completed() {
         let (near, mut far) = UnixStream::pair().unwrap();
         let (mut reader, mut writer) = split(PacedSocket::new(near));

@@ -52,8 +52,7 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    #[tokio::test(start_paused = true)]
     async fn only_silence_ends_a_transfer() {
         let progress = Progress::default();
         for (pauses, is_complete) in [([9, 9, 9], true), ([9, 11, 1], false), ([11, 1, 1], false)] {

@@ -40,8 +40,7 @@ const MAX_FAILURES: usize = 1024;
 mod tests {
     use super::*;
 
-    #[test]
-    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    #[tokio::test(start_paused = true)]
     async fn a_failure_is_new_again_only_after_it_has_ended() {
         for (pause, peer, reason, is_new) in [
             (0, 1, "refused", true),

@@ -254,8 +254,7 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
+    #[tokio::test]
     async fn a_panic_raises_the_alarm_with_the_name_of_the_task() {
         let alarm = Alarm::default();
         let group = TaskGroup::new(&alarm, Span::none());
@@ -268,8 +267,7 @@ mod tests {
         );
     }
 
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
+    #[tokio::test]
     async fn a_job_may_return_but_a_loop_may_not() {
         let alarm = Alarm::default();
         let group = TaskGroup::new(&alarm, Span::none());
@@ -303,8 +301,7 @@ mod tests {
         assert_eq!(alarm.failure(), None);
     }
 
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
+    #[tokio::test]
     async fn stopping_waits_until_the_tasks_have_released_what_they_own() {
         let group = TaskGroup::new(&Alarm::default(), Span::none());
         let resource = Arc::new(());
@@ -320,8 +317,7 @@ mod tests {
         assert_eq!(group.spawn("late", async {}).await, None);
     }
 
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
+    #[tokio::test]
     async fn a_spawner_does_not_keep_the_group_alive() {
         let group = TaskGroup::new(&Alarm::default(), Span::none());
         let spawner = group.spawner();

@@ -107,8 +107,7 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
+    #[tokio::test]
     async fn missing_unreadable_and_unparsable_files_differ() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
@@ -123,8 +122,7 @@ mod tests {
         assert!(list(&path).await.is_err());
     }
 
-    #[test]
-    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    #[tokio::test(start_paused = true)]
     async fn a_slow_operation_shows_while_it_runs_and_for_a_while_afterwards() {
         let period = Duration::from_secs(4);
         let turn = order::wait_for_turn(Path::new("/slow")).await;
@@ -135,8 +133,7 @@ mod tests {
         assert!(were_slow_within(period));
     }
 
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
+    #[tokio::test]
     async fn a_cancelled_write_does_not_overtake_later_operations() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
