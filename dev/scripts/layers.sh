@@ -44,6 +44,8 @@ dependencies() {
 }
 
 while read -r crate folder; do
+  dev/scripts/imports "$folder" || complain "the imports inside $crate break the rules in dev/scripts/imports"
+
   if [[ $folder == dev/* || $folder == examples/* ]]; then
     grep -q '^publish = false' "$folder/Cargo.toml" || complain "$folder/Cargo.toml lacks publish = false"
     continue
@@ -62,8 +64,6 @@ while read -r crate folder; do
   for dependency in $used_by_tests; do
     [[ $crate != overlay-* || $dependency != swarm-* ]] || complain "tests and examples of $crate must not use $dependency"
   done
-
-  dev/scripts/imports "$folder" || complain "the imports inside $crate break the rules in dev/scripts/imports"
 
   # Only overlay-linux may contain unsafe code.
   root=$folder/src/lib.rs

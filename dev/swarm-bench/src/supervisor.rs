@@ -8,10 +8,10 @@ use swarm_client::out;
 use swarm_client::system_error::Context as _;
 use swarm_demo::sandbox;
 
-use crate::args::Plan;
 use crate::error::BenchError;
 use crate::layout::Layout;
 use crate::measure::{TestRunner, wait_until_connected};
+use crate::plan::Plan;
 use crate::process::exit_when_stdin_is_closed;
 use crate::report::{OmissionKind, Report};
 use crate::testbed::{Testbed, TestbedConfig};

@@ -8,7 +8,7 @@ use std::process::{self, Command};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::child::{cannot_run, note_scenario};
+use crate::outcome::{cannot_run, note_scenario};
 
 /// For `main`: if this check fails, the binary's tests that need namespaces cannot run.
 #[expect(clippy::print_stdout, reason = "the result for the runner")]

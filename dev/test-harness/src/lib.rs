@@ -8,6 +8,7 @@ mod filters;
 mod kernel;
 #[cfg(target_os = "linux")]
 mod linux;
+mod outcome;
 mod panics;
 mod programs;
 mod registry;
@@ -20,11 +21,11 @@ mod wait;
 #[doc(hidden)]
 pub use std::process::Termination;
 
-pub use child::cannot_run;
 pub use corpus::replay_corpus;
 #[doc(hidden)]
 pub use inventory;
 pub use kernel::{require_kernel, set_kernel_check};
+pub use outcome::cannot_run;
 pub use panics::{assert_no_panic, forbid_background_panics};
 pub use programs::{example, require_program, require_tun, runtime_layer};
 #[doc(hidden)]

@@ -10,7 +10,7 @@ use nix::sys::prctl;
 use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::{Gid, Uid, getegid, geteuid, setgid, setgroups, setuid};
 
-use crate::child::cannot_run;
+use crate::outcome::cannot_run;
 use crate::programs::TUN_DEVICE;
 use crate::registry::Privileges;
 

@@ -7,7 +7,7 @@ use std::{env, fs};
 
 use serde_json::Value;
 
-use crate::child::{cannot_run, note_scenario};
+use crate::outcome::{cannot_run, note_scenario};
 
 /// Returns the path of an installed program, or ends the test with [`cannot_run`].
 pub fn require_program(name: &str) -> PathBuf {

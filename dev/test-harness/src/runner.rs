@@ -9,8 +9,9 @@ use std::{env, fs, thread};
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use tempfile::NamedTempFile;
 
-use crate::child::{self, CANNOT_RUN_PREFIX, Mode, PANICKED_PREFIX, PASSED, SCENARIO_PREFIX};
+use crate::child::{self, Mode};
 use crate::failure::{Failure, list_entry};
+use crate::outcome::{CANNOT_RUN_PREFIX, PANICKED_PREFIX, PASSED, SCENARIO_PREFIX};
 use crate::registry::Test;
 use crate::wait::{poll, scaled};
 use crate::{filters, second_try};

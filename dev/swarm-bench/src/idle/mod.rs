@@ -17,10 +17,10 @@ use tokio::time::sleep;
 
 use self::swarm::{Side, Swarm};
 use self::usage::{FsyncCounter, Usage};
-use crate::args::parse_seconds;
 use crate::containers::machine::find_runtimes;
 use crate::error::BenchError;
 use crate::rows::{Row, side_by_side};
+use crate::seconds::parse_seconds;
 use crate::swarms::{SwarmReport, run_with_swarms};
 
 /// Measures the traffic, CPU, disk writes and memory of idle nodes beside Docker's swarm mode; needs root and strace

@@ -17,6 +17,7 @@ pub(crate) use self::cluster::{ask, start_program};
 pub(crate) use self::node::{NodeArgs, Order};
 use crate::error::BenchError;
 use crate::rows::{RATIO, Row};
+use crate::seconds::parse_seconds;
 use crate::swarms::{SwarmReport, run_with_swarms};
 
 /// Measures writes, reads, watches and failover of the embedding program's store; needs root
@@ -37,7 +38,7 @@ pub(crate) struct StoreArgs {
     #[arg(long, default_value_t = 5)]
     rounds: u32,
     /// Duration of the writes to each side
-    #[arg(long, default_value_t = 2.0, value_parser = crate::args::parse_seconds)]
+    #[arg(long, default_value_t = 2.0, value_parser = parse_seconds)]
     seconds: f64,
     /// Number of concurrent writers
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u16).range(1..))]
