@@ -13,8 +13,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v6
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - run: rustup toolchain install
@@ -26,7 +26,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/debian
         with:
           command: .ci/run
@@ -43,26 +43,24 @@ jobs:
         shell: bash
     steps:
       - run: git config --global core.autocrlf false
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install
       # Without CI, the tests that need Linux or serf are reported as ignored.
       - run: env -u CI cargo test --all-features -p overlay-core -p overlay-gossip -p overlay-ipam -p overlay-lb -p overlay-raft
-  # Compares the public API with the last release.
   semver:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
-          fetch-depth: 0
-      - run: |
-          last=$(git describe --tags --abbrev=0 --match 'v*') || exit 0
-          cargo install cargo-semver-checks --locked
-          cargo semver-checks --baseline-rev "$last"
+          fetch-depth: 0 # the API is compared with that of the last release
+      - run: rustup toolchain install
+      - run: cargo install cargo-semver-checks --locked
+      - run: dev/scripts/semver
   # ./check omits the advisories, because they need the network.
   dependencies:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check

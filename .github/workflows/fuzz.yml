@@ -10,9 +10,9 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       # A cache entry cannot be overwritten, so each run saves its corpus under a new key and restores the latest one.
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           path: target/fuzz/*/corpus
           key: fuzz-corpus-${{ github.run_id }}
@@ -20,7 +20,7 @@ jobs:
       - run: rustup toolchain install nightly --profile minimal
       - run: cargo install cargo-fuzz --locked
       - run: dev/scripts/fuzz
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with:
           name: fuzz-failures

@@ -7,7 +7,7 @@ inputs:
 runs:
   using: composite
   steps:
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
         init-shell: none
