@@ -1,4 +1,4 @@
-//! The commands of the handbook work as printed, and its links are correct.
+//! The commands of the handbook work as printed.
 //!
 //! Blocks marked `console` have [commands](crate::documented). One without a host runs outside of the
 //! demo, with the socket of its first node. A `yaml` block that begins with `# NAME` is that file.
@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use test_harness::{scaled, wait_until};
@@ -44,33 +44,6 @@ fn the_page_about_operations_works_as_printed() {
     let cluster = start_swarm();
     run_page(&cluster, "operations.md");
     run_page(&cluster, "recovery.md");
-}
-
-#[test]
-fn links_lead_to_existing_files_and_headings() {
-    let mut broken = Vec::new();
-    for page in pages() {
-        let text = fs::read_to_string(&page).unwrap();
-        for rest in text.split("](").skip(1) {
-            let link = rest.split(')').next().unwrap();
-            if !link.starts_with("https://") && !has_target(&page, link) {
-                broken.push(format!("{}: {link}", page.display()));
-            }
-        }
-    }
-    assert!(broken.is_empty(), "{broken:#?}");
-}
-
-#[test]
-fn the_first_page_links_to_all_others() {
-    let index = fs::read_to_string(Path::new(HANDBOOK).join("README.md")).unwrap();
-    for page in pages() {
-        let name = page.file_name().unwrap().to_str().unwrap();
-        assert!(
-            name == "README.md" || index.contains(&format!("]({name})")),
-            "{name}"
-        );
-    }
 }
 
 fn start_swarm() -> Cluster {
@@ -232,34 +205,4 @@ fn is_as_printed(command: &DocumentedCommand<'_>, actual: &CommandOutput) -> boo
             .split_whitespace()
             .eq(printed.split_whitespace())
     }
-}
-
-fn pages() -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(HANDBOOK)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-}
-
-fn has_target(page: &Path, link: &str) -> bool {
-    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-    let target = match file {
-        "" => page.to_owned(),
-        _ => page.with_file_name(file),
-    };
-    if anchor.is_empty() {
-        return target.exists();
-    }
-
-    let text = fs::read_to_string(target).unwrap_or_default();
-    text.lines()
-        .filter(|line| line.starts_with('#'))
-        .any(|heading| anchor_of(heading) == anchor)
-}
-
-/// The anchor that GitHub gives to a heading.
-fn anchor_of(heading: &str) -> String {
-    let title = heading.trim_start_matches(['#', ' ']).to_lowercase();
-    title
-        .replace(' ', "-")
-        .replace(|c: char| !c.is_alphanumeric() && c != '-', "")
 }

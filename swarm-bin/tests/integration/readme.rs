@@ -35,6 +35,27 @@ cargo() {
     esac
 }
 "#;
+
+/// A machine with empty directories, to which a release has been copied. Its `systemctl` starts the
+/// program that the installed unit names.
+const NEW_MACHINE: &str = r#"
+set -e
+mount -t tmpfs tmpfs /run
+mount -t tmpfs tmpfs /var/lib
+mkdir -p /run/release /run/root/usr/bin /run/root/etc/systemd/system
+PATH=/run/root/usr/bin:$PATH
+cd /run/release
+ln -s "$SWARM_BIN" swarm-bin-0.4.0-linux-amd64
+ln -s "$REPOSITORY/contrib" contrib
+sha256sum swarm-bin-* >SHA256SUMS
+systemctl() {
+    test "$*" = "enable --now swarm-bin"
+    program=$(sed -n 's/^ExecStart=\([^ ]*\) .*/\1/p' /run/root/etc/systemd/system/swarm-bin.service)
+    test -x "/run/root$program"
+    "/run/root$program" daemon &
+    until swarm-bin -H unix:///run/swarm-bin.sock info >/dev/null 2>&1; do sleep 1; done
+}
+"#;
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 #[test(namespaces)]
@@ -148,7 +169,7 @@ fn the_examples_run_as_printed() {
 fn there_are_no_commands_besides_the_tested_ones() {
     let count =
         |page: &str| page.matches("\n```sh\n").count() + page.matches("\n```console\n").count();
-    assert_eq!([README, DAEMON_README].map(count), [3, 4]);
+    assert_eq!([README, DAEMON_README].map(count), [3, 3]);
 }
 
 #[test]
@@ -163,16 +184,18 @@ fn the_test_command_is_the_one_of_ci() {
 #[test(slow, root, programs("docker", "nsenter"))]
 fn the_commands_for_real_machines_work_as_printed() {
     let cluster = Cluster::start(User::Root, 2);
-    let [commands] = code_blocks(DAEMON_README, "sh", "## Install it on real machines")[..] else {
-        panic!("one block of commands")
+    let page = include_str!("../../../docs/handbook/machines.md");
+    let [_package, install, init] = code_blocks(page, "sh", "## Install")[..] else {
+        panic!("three blocks of commands")
     };
-    // The node is a machine with empty directories, to which a release has been copied.
+
+    // The node shares `/usr` and `/etc` with the machine that runs the tests, so install elsewhere.
+    let install = install
+        .replace(" /usr/", " /run/root/usr/")
+        .replace(" /etc/", " /run/root/etc/");
     let script = format!(
-        "SWARM_BIN='{}'\n{PRELUDE}mount -t tmpfs tmpfs /run\nmount -t tmpfs tmpfs /var/lib\n\
-         mkdir /run/release\ncd /run/release\nln -s \"$SWARM_BIN\" swarm-bin-0.3.0-linux-amd64\n\
-         sha256sum swarm-bin-* >SHA256SUMS\ndocker=$(command -v docker)\ncp \"$docker\" .\n\
-         mount -t tmpfs tmpfs /usr/local/bin\nPATH=/usr/local/bin:$PATH\n\
-         {commands}\n./docker -H unix:///run/swarm-bin.sock swarm leave --force\nkill $!\nwait\n",
+        "SWARM_BIN='{}' REPOSITORY='{REPOSITORY}'\n{NEW_MACHINE}{install}\n{init}\n\
+         docker swarm leave --force\nkill $!\nwait\n",
         cluster.session().program.display(),
     );
     let output = cluster

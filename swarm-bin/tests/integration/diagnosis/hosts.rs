@@ -15,7 +15,7 @@ use super::{
 };
 use crate::common::{BackgroundCommand, Cluster, User, is_running, kill_process};
 
-const HANDBOOK: &str = include_str!("../../../../docs/handbook/host-findings.md");
+const HANDBOOK: &str = include_str!("../../../../docs/handbook/firewalls.md");
 
 /// The node, the command that causes the fault, and parts of the finding.
 const FIREWALL_FAULTS: [(usize, &str, &[&str]); 6] = [
@@ -111,7 +111,7 @@ fn firewalls_and_sysctls_are_named_and_their_remedies_work() {
     cluster.curl(task, "192.168.99.101:8080").expect_success();
 
     // The handbook's commands are a remedy, too.
-    let (_, section) = HANDBOOK.split_once("## Firewalls").unwrap();
+    let (_, section) = HANDBOOK.split_once("## iptables-legacy").unwrap();
     let (_, block) = section.split_once("```sh\n").unwrap();
     let (commands, _) = block.split_once("```").unwrap();
     let drop = "iptables-legacy -P FORWARD DROP; ip6tables-legacy -P FORWARD DROP";

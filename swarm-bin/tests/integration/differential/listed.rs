@@ -1,16 +1,30 @@
-//! The differences that `differences.md` lists.
-//!
-//! The last column of its tables has their keys in backticks, where `*` stands for any text. An
-//! option such as `--network host` limits the keys after it to the services that have this option, and
-//! `--attachable` limits them to standalone containers.
-//! The keys after `newer Docker` do not apply to Docker 20.10.
-//! Those that begin with `ipvs.` belong to the test of VIPs and the routing mesh.
+//! The differences that the handbook lists, and their keys in `listed.txt`.
 
 use std::fs;
 
 use super::Suite;
 use super::scenarios::NO_OPTIONS;
 use crate::machine::docker_layer;
+
+#[test]
+fn each_key_belongs_to_a_row_of_the_handbook_that_gives_a_reason() {
+    let page = fs::read_to_string(PAGE).unwrap();
+    for (start, _) in listed_rows() {
+        let rows: Vec<&str> = page
+            .lines()
+            .filter(|line| line.starts_with(&format!("| {start}")))
+            .collect();
+        let [row] = rows[..] else {
+            panic!("{} rows begin with: {start}", rows.len());
+        };
+
+        let cells: Vec<&str> = row.trim_matches('|').split('|').collect();
+        let [_docker, _ours, reason] = cells[..] else {
+            panic!("this row does not have three columns: {row}");
+        };
+        assert!(!reason.trim().is_empty(), "this row has no reason: {row}");
+    }
+}
 
 pub struct ListedDifferences(Vec<Entry>);
 
@@ -26,17 +40,10 @@ struct Entry {
 
 impl ListedDifferences {
     pub fn from_handbook(suite: Suite) -> Self {
-        let page = fs::read_to_string(PAGE).unwrap();
         let engine = docker_layer();
         let mut entries = Vec::new();
 
-        for row in page.lines().filter(|line| line.starts_with('|')) {
-            let cells: Vec<&str> = row.trim_matches('|').split('|').collect();
-            let [_docker, _ours, reason, keys] = cells[..] else {
-                panic!("this row does not have four columns: {row}");
-            };
-            assert!(!reason.trim().is_empty(), "this row has no reason: {row}");
-
+        for (_, keys) in listed_rows() {
             let mut option = "";
             let mut shown_by = "docker";
             for word in keys.split('`').skip(1).step_by(2) {
@@ -87,6 +94,14 @@ impl Entry {
     fn covers(&self, key: &str, options: &str) -> bool {
         options.contains(&self.option) && matches(&self.pattern, key)
     }
+}
+
+/// The beginning of each row of the handbook that has keys, and those keys.
+fn listed_rows() -> impl Iterator<Item = (&'static str, &'static str)> {
+    include_str!("listed.txt")
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(|line| line.split_once(" | ").unwrap())
 }
 
 fn matches(pattern: &str, key: &str) -> bool {

@@ -313,8 +313,8 @@ impl Comparison {
         let obsolete = self.listed.obsolete();
         assert!(
             unlisted.is_empty() && obsolete.is_empty(),
-            "docs/handbook/differences.md is out of date.\n\n\
-             Fix these differences, or add their keys to a row with the reason:\n{unlisted}\n\
+            "docs/handbook/differences.md and listed.txt are out of date.\n\n\
+             Fix these differences, or add a row with the reason, and its keys:\n{unlisted}\n\
              Remove these keys, which no longer differ:\n{obsolete}"
         );
         assert!(

@@ -12,30 +12,31 @@ use super::Hosts;
 use crate::documented::{DocumentedCommand, documented_commands};
 use crate::machine::Machine;
 
-/// The part of a page that has not been executed yet.
+/// A page whose hosts are set up.
 pub struct Guide<'a> {
-    rest: &'a str,
+    page: &'a str,
     hosts: &'a Hosts,
 }
 
 impl<'a> Guide<'a> {
-    /// Executes the section "Set up", which may have three commands for each host.
+    /// Starts the daemons and executes the set-up that all guides link to, which may have three
+    /// commands for each host.
     pub fn set_up(page: &'a str, hosts: &'a Hosts) -> Self {
-        let (introduction, sections) = page.split_once("\n## Set up\n").unwrap();
-        let (section, rest) = sections.split_once("\n## ").unwrap();
-        assert!(!introduction.contains("```"));
+        let (_, sections) = PLUGINS_README.split_once("\n## Set up\n").unwrap();
+        let (section, _) = sections.split_once("\n## ").unwrap();
         for node in hosts.nodes() {
             assert!(section.matches(&format!("\n{}# ", node.name)).count() <= 3);
+            node.start_daemon();
         }
 
-        let guide = Self { rest, hosts };
+        let guide = Self { page, hosts };
         guide.execute(section);
         guide
     }
 
-    /// Executes all other sections.
+    /// Executes the page itself.
     pub fn finish(self) {
-        self.execute(self.rest);
+        self.execute(self.page);
     }
 
     fn execute(&self, text: &str) {
@@ -75,9 +76,7 @@ impl<'a> Guide<'a> {
 }
 
 fn run(host: &Machine, command: &DocumentedCommand<'_>) {
-    if command.line == "swarm-bin daemon &" {
-        host.start_daemon();
-    } else if command.output.is_empty() {
+    if command.output.is_empty() {
         host.sh(command.line);
     } else {
         wait_until(command.line, Duration::from_secs(40), || {
@@ -88,4 +87,5 @@ fn run(host: &Machine, command: &DocumentedCommand<'_>) {
     }
 }
 
+const PLUGINS_README: &str = include_str!("../../../../daemon/swarm-plugins/README.md");
 const TOKEN: &str = "SWMTKN-1-…";
