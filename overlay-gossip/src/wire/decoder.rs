@@ -22,7 +22,7 @@ pub struct Decoder {
     decrypted: Vec<u8>,
     /// Space for decompressed messages.
     decompressed: Vec<u8>,
-    table: lzw::Table,
+    decompressor: lzw::Decompressor,
 }
 
 impl Decoder {
@@ -41,7 +41,7 @@ impl Decoder {
         let Self {
             decrypted,
             decompressed,
-            table,
+            decompressor,
         } = self;
 
         let body = packet::strip_label(payload, &envelope.label)?;
@@ -69,7 +69,7 @@ impl Decoder {
             depth: 0,
             next: Some(plain),
             free_space: decompressed,
-            table,
+            decompressor,
         })
     }
 }
@@ -82,7 +82,7 @@ pub struct Messages<'d> {
     depth: usize,
     next: Option<&'d [u8]>,
     free_space: &'d mut [u8],
-    table: &'d mut lzw::Table,
+    decompressor: &'d mut lzw::Decompressor,
 }
 
 /// The remaining parts of a compound message.
@@ -149,16 +149,13 @@ impl<'d> Messages<'d> {
 
     fn decompress(&mut self, body: &'d [u8]) -> Result<&'d [u8], WireError> {
         let compressed = compressed_content(body)?;
-        let len = lzw::decompressed_len(compressed, self.free_space.len(), self.table)?;
+        let len = self
+            .decompressor
+            .decompress_into(compressed, self.free_space)?;
 
         // Earlier messages still borrow their part of the buffer, so each one splits off its own.
-        let free_space = std::mem::take(&mut self.free_space);
-        let (content, rest) = free_space
-            .split_at_mut_checked(len)
-            .ok_or(WireError::Limit)?;
+        let (content, rest) = std::mem::take(&mut self.free_space).split_at_mut(len);
         self.free_space = rest;
-
-        lzw::decompress_into(compressed, content, self.table)?;
         Ok(content)
     }
 }

@@ -62,7 +62,7 @@ pub enum WireError {
 /// [`WireError::Limit`] if the output would exceed `max_len`, or another variant if the input is
 /// not valid LZW.
 pub fn decompress(compressed: &[u8], max_len: usize) -> Result<Vec<u8>, WireError> {
-    lzw::decompress(compressed, max_len, &mut lzw::Table::default())
+    lzw::decompress(compressed, max_len)
 }
 
 /// The first byte of each message.
