@@ -15,8 +15,12 @@ use std::{
     os::fd::AsRawFd,
 };
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
-use nix::libc::{self, TCA_KIND, TCA_OPTIONS};
+use netlink_packet_core::{Emitable, NLM_F_CREATE, NLM_F_EXCL, Parseable};
+use netlink_packet_route::tc::{
+    TcAttribute, TcBpfFlags, TcFilterBpf, TcFilterBpfOption, TcFilterFlags, TcHandle, TcHeader,
+    TcMessage, TcOption,
+};
+use nix::libc::{self, TCA_KIND};
 
 use super::{
     entries::Traffic,
@@ -26,7 +30,7 @@ use super::{
 };
 use crate::{
     link::IpVersion,
-    netlink::{Attributes, Fields, Malformed, Socket, find, find_str},
+    netlink::{Fields, Malformed, Socket, text},
 };
 
 /// The qdiscs of a network namespace at one moment. Links are given by their indexes.
@@ -48,16 +52,6 @@ struct Filters {
     owns_qdisc: bool,
     /// The priority of the last filter of another program.
     last_foreign: Option<u32>,
-}
-
-/// `struct tcmsg`
-#[derive(Clone, Copy, Default)]
-struct Header {
-    link: u32,
-    handle: u32,
-    parent: u32,
-    /// For a filter, its priority and protocol.
-    info: u32,
 }
 
 impl TrafficControl {
@@ -89,20 +83,21 @@ impl TrafficControl {
         let mut hooks = BTreeMap::new();
         let mut queueing = BTreeSet::new();
 
-        socket.list(
-            libc::RTM_GETQDISC,
-            &[&Header::default().emit()],
-            |message| {
-                let (header, attributes) = Header::parse(message.body)?;
-                let kind = find_str(attributes, TCA_KIND).ok_or(Malformed)?;
-                if header.parent == TC_H_CLSACT {
-                    hooks.insert(header.link, kind);
-                } else if kind != "noqueue" {
-                    queueing.insert(header.link);
-                }
-                Ok(())
-            },
-        )?;
+        let request = emit(&TcMessage::default())?;
+        socket.list(libc::RTM_GETQDISC, &[&request], |message| {
+            // Parsing the whole message would fail on options or statistics that the library misreads.
+            let (header, fields) = Fields::after_header::<HEADER_LEN>(message.body)?;
+            let header = TcHeader::parse(&header).map_err(|_| Malformed)?;
+            let kind = text(fields.get(TCA_KIND).ok_or(Malformed)?);
+
+            let link = header.index.cast_unsigned();
+            if header.parent == TcHandle::CLSACT {
+                hooks.insert(link, kind);
+            } else if kind != "noqueue" {
+                queueing.insert(link);
+            }
+            Ok(())
+        })?;
         Ok(Self {
             socket,
             hooks,
@@ -122,12 +117,7 @@ impl TrafficControl {
         }
 
         let flags = NLM_F_CREATE | NLM_F_EXCL;
-        self.change(
-            libc::RTM_NEWQDISC,
-            flags,
-            Header::of_qdisc(link),
-            &of_kind(CLSACT),
-        )?;
+        self.change(libc::RTM_NEWQDISC, flags, &clsact_qdisc(link))?;
         self.hooks.insert(link, CLSACT.to_owned());
         Ok(())
     }
@@ -175,18 +165,12 @@ impl TrafficControl {
             owns_qdisc |= filters.owns_qdisc;
             is_shared |= filters.last_foreign.is_some();
             if filters.own.is_some() {
-                let header = Header::of_filter(link, is_egress);
-                self.change(libc::RTM_DELTFILTER, 0, header, &of_kind("bpf"))?;
+                self.change(libc::RTM_DELTFILTER, 0, &own_filter(link, is_egress))?;
             }
         }
 
         if owns_qdisc && !is_shared {
-            self.change(
-                libc::RTM_DELQDISC,
-                0,
-                Header::of_qdisc(link),
-                &of_kind(CLSACT),
-            )?;
+            self.change(libc::RTM_DELQDISC, 0, &clsact_qdisc(link))?;
             self.hooks.remove(&link);
         }
         Ok(())
@@ -248,20 +232,17 @@ impl TrafficControl {
         } else {
             FILTER_NAME
         };
-        let mut options = Attributes::default();
-        options
-            .put(TCA_BPF_FD, &program.fd.as_raw_fd().to_ne_bytes())
-            .put_str(TCA_BPF_NAME, name)
-            .put(TCA_BPF_FLAGS, &DIRECT_ACTION.to_ne_bytes())
-            .put(TCA_BPF_FLAGS_GEN, &SKIP_HARDWARE.to_ne_bytes());
+        let options = [
+            TcFilterBpfOption::ProgFd(program.fd.as_raw_fd().cast_unsigned()),
+            TcFilterBpfOption::ProgName(name.to_owned()),
+            TcFilterBpfOption::Flags(TcBpfFlags::DirectAction),
+            TcFilterBpfOption::FlagsGeneric(TcFilterFlags::SkipHw),
+        ];
+        let options = TcAttribute::Options(options.map(TcOption::Bpf).into());
 
-        let header = Header::of_filter(link, is_egress);
-        self.change(
-            libc::RTM_NEWTFILTER,
-            NLM_F_CREATE,
-            header,
-            of_kind("bpf").nest(TCA_OPTIONS, &options),
-        )
+        let mut filter = own_filter(link, is_egress);
+        filter.attributes.push(options);
+        self.change(libc::RTM_NEWTFILTER, NLM_F_CREATE, &filter)
     }
 
     /// An `ingress` qdisc would treat a request for egress as one for ingress.
@@ -277,92 +258,57 @@ impl TrafficControl {
             return Ok(filters);
         }
 
-        let all = Header {
-            handle: 0,
-            info: 0,
-            ..Header::of_filter(link, is_egress)
-        };
+        let request = emit(&all_filters(link, is_egress))?;
         self.socket
-            .list(libc::RTM_GETTFILTER, &[&all.emit()], |message| {
-                // Each priority starts with an entry that has no handle and is not a filter.
-                let (header, attributes) = Header::parse(message.body)?;
-                if header.handle != 0 {
-                    filters.add(header, find(attributes, TCA_OPTIONS).unwrap_or_default());
-                }
-                Ok(())
+            .list(libc::RTM_GETTFILTER, &[&request], |message| {
+                filters.add(message.body)
             })?;
         Ok(filters)
     }
 
-    fn change(
-        &mut self,
-        kind: u16,
-        flags: u16,
-        header: Header,
-        attributes: &Attributes,
-    ) -> io::Result<()> {
-        let attributes = attributes.finish().expect("they are short");
-        Ok(self
-            .socket
-            .request(kind, flags, &[&header.emit(), attributes], |_| Ok(()))?)
+    fn change(&mut self, kind: u16, flags: u16, message: &TcMessage) -> io::Result<()> {
+        let request = emit(message)?;
+        Ok(self.socket.request(kind, flags, &[&request], |_| Ok(()))?)
     }
 }
 
 impl Filters {
-    fn add(&mut self, header: Header, options: &[u8]) {
+    fn add(&mut self, message: &[u8]) -> Result<(), Malformed> {
+        let header = TcHeader::parse(message).map_err(|_| Malformed)?;
         let priority = header.info >> 16;
-        if priority != PRIORITY || header.handle != HANDLE {
+
+        // Each priority starts with an entry that has no handle and is not a filter.
+        if header.handle == TcHandle::UNSPEC {
+            return Ok(());
+        }
+
+        // The library cannot parse every filter of other programs, but it can parse ours.
+        if priority == PRIORITY
+            && header.handle == HANDLE
+            && let Ok(filter) = TcMessage::parse(message)
+        {
+            self.add_own(&filter);
+        } else {
             self.last_foreign = self.last_foreign.max(Some(priority));
-            return;
         }
-
-        let id = find(options, TCA_BPF_ID).and_then(<[u8]>::first_chunk);
-        self.own = id.copied().map(u32::from_ne_bytes);
-        self.owns_qdisc = find_str(options, TCA_BPF_NAME).is_some_and(|name| name == OWNER_NAME);
+        Ok(())
     }
-}
 
-impl Header {
-    const fn of_qdisc(link: u32) -> Self {
-        Self {
-            link,
-            handle: TC_H_CLSACT & 0xffff_0000,
-            parent: TC_H_CLSACT,
-            info: 0,
+    fn add_own(&mut self, filter: &TcMessage) {
+        for attribute in &filter.attributes {
+            let TcAttribute::Options(options) = attribute else {
+                continue;
+            };
+
+            for option in options {
+                if let TcOption::Bpf(TcFilterBpfOption::ProgId(id)) = option {
+                    self.own = Some(*id);
+                }
+                if let TcOption::Bpf(TcFilterBpfOption::ProgName(name)) = option {
+                    self.owns_qdisc = name == OWNER_NAME;
+                }
+            }
         }
-    }
-
-    fn of_filter(link: u32, is_egress: bool) -> Self {
-        Self {
-            link,
-            handle: HANDLE,
-            parent: if is_egress { EGRESS } else { INGRESS },
-            info: (PRIORITY << 16) | u32::from(ALL_PROTOCOLS.to_be()),
-        }
-    }
-
-    /// Also returns the attributes that follow.
-    fn parse(body: &[u8]) -> Result<(Self, &[u8]), Malformed> {
-        let (header, fields) = Fields::after_header::<20>(body)?;
-        let words = header
-            .as_chunks::<4>()
-            .0
-            .first_chunk::<5>()
-            .ok_or(Malformed)?;
-        let [_family, link, handle, parent, info] = words.map(u32::from_ne_bytes);
-        let header = Self {
-            link,
-            handle,
-            parent,
-            info,
-        };
-        Ok((header, fields.bytes()))
-    }
-
-    fn emit(self) -> Vec<u8> {
-        [0, self.link, self.handle, self.parent, self.info]
-            .map(u32::to_ne_bytes)
-            .concat()
     }
 }
 
@@ -379,28 +325,94 @@ fn own_program(id: u32) -> Option<Loaded> {
         .filter(|program| program.name.starts_with(NAME_PREFIX))
 }
 
-fn of_kind(kind: &str) -> Attributes {
-    let mut attributes = Attributes::default();
-    attributes.put_str(TCA_KIND, kind);
-    attributes
+fn clsact_qdisc(link: u32) -> TcMessage {
+    let mut qdisc = TcMessage::with_index(link.cast_signed());
+    qdisc.header.handle = TcHandle::new(TcHandle::CLSACT.major, 0);
+    qdisc.header.parent = TcHandle::CLSACT;
+    qdisc.attributes = vec![TcAttribute::Kind(CLSACT.to_owned())];
+    qdisc
+}
+
+fn own_filter(link: u32, is_egress: bool) -> TcMessage {
+    let mut filter = all_filters(link, is_egress);
+    filter.header.handle = HANDLE;
+    filter.header.info = (PRIORITY << 16) | u32::from(ALL_PROTOCOLS.to_be());
+    filter.attributes = vec![TcAttribute::Kind(TcFilterBpf::KIND.to_owned())];
+    filter
+}
+
+fn all_filters(link: u32, is_egress: bool) -> TcMessage {
+    let mut filters = TcMessage::with_index(link.cast_signed());
+    filters.header.parent = if is_egress { EGRESS } else { INGRESS };
+    filters
+}
+
+fn emit(message: &TcMessage) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    message.emit(&mut bytes).map_err(io::Error::other)?;
+    Ok(bytes)
 }
 
 // Other versions recognise our filters by these. A filter that is added without a priority goes before ours.
 const PRIORITY: u32 = 65_534;
-const HANDLE: u32 = 0x5357;
+const HANDLE: TcHandle = TcHandle::new(0, 0x5357);
 const FILTER_NAME: &str = "swarm_fast_path";
 const OWNER_NAME: &str = "swarm_fast_path+clsact";
 
 const CLSACT: &str = "clsact";
-const TC_H_CLSACT: u32 = 0xffff_fff1;
-const INGRESS: u32 = 0xffff_fff2;
-const EGRESS: u32 = 0xffff_fff3;
+const INGRESS: TcHandle = TcHandle::new(TcHandle::CLSACT.major, TcHandle::MIN_INGRESS);
+const EGRESS: TcHandle = TcHandle::new(TcHandle::CLSACT.major, TcHandle::MIN_EGRESS);
 const ALL_PROTOCOLS: u16 = 3;
+/// The size of `struct tcmsg`.
+const HEADER_LEN: usize = 20;
 
-const TCA_BPF_FD: u16 = 6;
-const TCA_BPF_NAME: u16 = 7;
-const TCA_BPF_FLAGS: u16 = 8;
-const TCA_BPF_FLAGS_GEN: u16 = 9;
-const TCA_BPF_ID: u16 = 11;
-const DIRECT_ACTION: u32 = 1;
-const SKIP_HARDWARE: u32 = 1;
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::netlink::Attributes;
+
+    #[test]
+    fn a_filter_that_version_0_3_installed_is_ours() {
+        for (name, owns_qdisc) in [("swarm_fast_path", false), ("swarm_fast_path+clsact", true)] {
+            let mut filters = Filters::default();
+            filters
+                .add(&listed_filter(65_534, 0x5357, name.as_bytes()))
+                .unwrap();
+
+            assert_eq!(filters.own, Some(PROGRAM_ID));
+            assert_eq!(filters.owns_qdisc, owns_qdisc);
+            assert_eq!(filters.last_foreign, None);
+        }
+    }
+
+    #[test]
+    fn a_filter_that_the_library_cannot_parse_is_foreign() {
+        for (priority, handle) in [(10, 1), (65_534, 0x5357)] {
+            let message = listed_filter(priority, handle, b"not UTF-8: \xff");
+            assert!(TcMessage::parse(&message).is_err());
+
+            let mut filters = Filters::default();
+            filters.add(&message).unwrap();
+            assert_eq!(filters.own, None);
+            assert_eq!(filters.last_foreign, Some(priority));
+        }
+    }
+
+    /// An eBPF filter as the kernel lists it.
+    fn listed_filter(priority: u32, handle: u32, name: &[u8]) -> Vec<u8> {
+        let mut options = Attributes::default();
+        options.put(TCA_BPF_NAME, &[name, b"\0"].concat());
+        options.put(TCA_BPF_ID, &PROGRAM_ID.to_ne_bytes());
+
+        let mut attributes = Attributes::default();
+        attributes.put_str(TCA_KIND, "bpf");
+        attributes.nest(libc::TCA_OPTIONS, &options);
+
+        let header = [0, 1, handle, INGRESS.into(), priority << 16].map(u32::to_ne_bytes);
+        [header.as_flattened(), attributes.finish().unwrap()].concat()
+    }
+
+    const PROGRAM_ID: u32 = 42;
+    const TCA_BPF_NAME: u16 = 7;
+    const TCA_BPF_ID: u16 = 11;
+}
