@@ -50,6 +50,17 @@ pub struct ProcessId {
     pub start_time: u64,
 }
 
+/// The fields of `/proc/<pid>/stat` that we use.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct ProcessStat {
+    /// Whether the process has exited, and its parent has not reaped it yet.
+    pub is_zombie: bool,
+    /// The PID of the parent.
+    pub parent: u32,
+    /// The start time in clock ticks since boot.
+    pub start_time: u64,
+}
+
 /// A pidfd, which keeps referring to the same process even after it has exited.
 #[derive(Debug)]
 pub struct PidFd {
@@ -61,15 +72,9 @@ impl ProcessId {
     ///
     /// # Errors
     ///
-    /// `NotFound` if there is none; `InvalidData` if `/proc/<pid>/stat` is malformed.
+    /// See [`ProcessStat::of`].
     pub fn of(pid: u32) -> io::Result<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        let start_time = start_time(&stat).ok_or_else(|| {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("/proc/{pid}/stat: {stat:?}"),
-            )
-        })?;
+        let start_time = ProcessStat::of(pid)?.start_time;
         Ok(Self { pid, start_time })
     }
 
@@ -115,6 +120,33 @@ impl ProcessId {
             return false;
         };
         matches!(fd.has_ended(), Ok(false))
+    }
+}
+
+impl ProcessStat {
+    /// Reads the file of the process that currently has this PID.
+    ///
+    /// # Errors
+    ///
+    /// `NotFound` or `ESRCH` if there is none; `InvalidData` if the file is malformed.
+    pub fn of(pid: u32) -> io::Result<Self> {
+        let path = format!("/proc/{pid}/stat");
+        let stat = String::from_utf8_lossy_owned(fs::read(&path)?);
+        Self::parse(&stat)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{path}: {stat:?}")))
+    }
+
+    fn parse(stat: &str) -> Option<Self> {
+        // Field 2 is the command name in parentheses, which may contain any bytes, including spaces
+        // and `)`. So counting starts after the last `)`, with field 3 of proc_pid_stat(5).
+        let (_, after_name) = stat.rsplit_once(')')?;
+        let field = |number: usize| after_name.split_ascii_whitespace().nth(number - 3);
+
+        Some(Self {
+            is_zombie: field(3)? == "Z",
+            parent: field(4)?.parse().ok()?,
+            start_time: field(22)?.parse().ok()?,
+        })
     }
 }
 
@@ -198,6 +230,16 @@ impl From<PidFd> for OwnedFd {
     }
 }
 
+/// Reads the random id of the current boot, without its newline. A saved [`ProcessId`] is valid only
+/// as long as this stays the same.
+///
+/// # Errors
+///
+/// [`BOOT_ID_PATH`] cannot be read.
+pub fn boot_id() -> io::Result<String> {
+    Ok(fs::read_to_string(BOOT_ID_PATH)?.trim().to_owned())
+}
+
 /// Makes the kernel kill the child when the thread that spawned it exits, even if that is because
 /// this process was killed.
 pub fn kill_with_parent_thread(command: &mut Command) {
@@ -242,7 +284,7 @@ pub fn mount_proc_before_exec(command: &mut Command) {
     }
 }
 
-/// Requires Linux 5.11, and a seccomp profile that allows `close_range(2)`.
+/// Fails under a seccomp profile that does not allow `close_range(2)`.
 fn set_cloexec_on_range() -> nix::Result<()> {
     let last = libc::c_uint::MAX;
     let flags = libc::CLOSE_RANGE_CLOEXEC;
@@ -252,7 +294,7 @@ fn set_cloexec_on_range() -> nix::Result<()> {
     Errno::result(result).map(drop)
 }
 
-/// The fallback for older kernels. It lists the open descriptors, because trying every number up to
+/// The fallback for such a profile. It lists the open descriptors, because trying every number up to
 /// `RLIMIT_NOFILE` can take minutes. `readdir(3)` is not an option, since it allocates.
 fn set_cloexec_on_each() -> io::Result<()> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
@@ -271,12 +313,8 @@ fn set_cloexec_on_each() -> io::Result<()> {
     Ok(())
 }
 
-/// Extracts field 22. Counting starts after the last `)`, because the command name in field 2 may
-/// itself contain spaces and parentheses.
-fn start_time(stat: &str) -> Option<u64> {
-    let (_, rest) = stat.rsplit_once(')')?;
-    rest.split_ascii_whitespace().nth(19)?.parse().ok()
-}
+/// The file that [`boot_id`] reads.
+pub const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 const FIRST_NON_STDIO: libc::c_int = 3;
 
@@ -305,8 +343,28 @@ mod tests {
     fn the_name_may_contain_parentheses_and_blanks() {
         let fields: Vec<String> = (3..=52).map(|field| field.to_string()).collect();
         let stat = format!("7 (a) b (c)) {}", fields.join(" "));
-        assert_eq!(start_time(&stat), Some(22));
-        assert_eq!(start_time("7 (a"), None);
+        let expected = ProcessStat {
+            is_zombie: false,
+            parent: 4,
+            start_time: 22,
+        };
+
+        assert_eq!(ProcessStat::parse(&stat), Some(expected));
+        assert_eq!(ProcessStat::parse("7 (a"), None);
+    }
+
+    #[test]
+    fn the_name_need_not_be_utf8() {
+        // A thread has a name and a `stat` file of its own.
+        let thread = std::thread::spawn(|| {
+            let id = nix::unistd::gettid().as_raw().cast_unsigned();
+            let before = ProcessStat::of(id).unwrap();
+
+            prctl::set_name(c"a) Z 1 (\n\xc3").unwrap();
+            assert_eq!(ProcessStat::of(id).unwrap(), before);
+            assert_eq!(before.parent, std::os::unix::process::parent_id());
+        });
+        thread.join().unwrap();
     }
 
     /// The number of descriptors that are open in a child process.

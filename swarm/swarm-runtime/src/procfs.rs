@@ -11,16 +11,15 @@ use std::{
         fd::OwnedFd,
         unix::{ffi::OsStrExt, fs::MetadataExt},
     },
-    str::FromStr,
 };
 
 use nix::unistd::geteuid;
-use overlay_linux::process::ProcessId;
+use overlay_linux::process::{self, ProcessId, ProcessStat};
 use tokio::io::{Interest, unix::AsyncFd};
 
 /// A process's start time in clock ticks since boot, or `None` if it has exited.
 pub(crate) fn start_time(pid: u32) -> io::Result<Option<u64>> {
-    stat_field(pid, START_TIME_FIELD)
+    Ok(stat_if_running(pid)?.map(|stat| stat.start_time))
 }
 
 /// Whether the process `pid` that started at `started` is still running. Returns `true` when in
@@ -57,8 +56,8 @@ pub(crate) fn parents() -> io::Result<BTreeMap<u32, u32>> {
         let Ok(pid) = entry?.file_name().to_string_lossy().parse() else {
             continue;
         };
-        match stat_field(pid, PARENT_FIELD) {
-            Ok(parent) => parents.extend(parent.map(|parent| (pid, parent))),
+        match stat_if_running(pid) {
+            Ok(stat) => parents.extend(stat.map(|stat| (pid, stat.parent))),
             // With `hidepid`, the processes of other users are listed but cannot be read.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             Err(error) => return Err(error),
@@ -86,8 +85,9 @@ pub(crate) fn pid_namespace(pid: u32) -> Option<std::path::PathBuf> {
     fs::read_link(format!("/proc/{pid}/ns/pid")).ok()
 }
 
+/// The boot id as the records of tasks store it, with a newline at the end.
 pub(crate) fn boot_id() -> Option<String> {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
+    Some(process::boot_id().ok()? + "\n")
 }
 
 /// Maps the errors that `/proc` returns for an exited process to `None`.
@@ -100,28 +100,10 @@ pub(crate) fn unless_ended<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// A field of `/proc/PID/stat`, numbered as in proc(5), or `None` if the process has exited.
-fn stat_field<T: FromStr>(pid: u32, number: usize) -> io::Result<Option<T>> {
-    let Some(stat) = unless_ended(fs::read(format!("/proc/{pid}/stat")))? else {
-        return Ok(None);
-    };
-
-    // Field 2 is the command name in parentheses, which may contain any bytes, including spaces and
-    // `)`. Field 3 is the state.
-    let stat = String::from_utf8_lossy(&stat);
-    let after_name = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-    let mut fields = after_name.split_ascii_whitespace();
-
-    // A zombie has exited, although it stays in /proc until its parent reaps it.
-    let is_zombie = fields.next() == Some("Z");
-    if is_zombie {
-        return Ok(None);
-    }
-
-    // The state has been consumed, so the next field is number 4.
-    Ok(fields.nth(number - 4).and_then(|field| field.parse().ok()))
+/// Returns `None` if the process has exited, even if it is still a zombie.
+fn stat_if_running(pid: u32) -> io::Result<Option<ProcessStat>> {
+    let stat = unless_ended(ProcessStat::of(pid))?;
+    Ok(stat.filter(|stat| !stat.is_zombie))
 }
 
-const PARENT_FIELD: usize = 4;
-const START_TIME_FIELD: usize = 22;
 const ESRCH: i32 = nix::errno::Errno::ESRCH as i32;

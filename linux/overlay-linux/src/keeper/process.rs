@@ -21,7 +21,7 @@ use nix::sys::signal::killpg;
 use nix::unistd::Pid;
 
 use crate::netns::NetNs;
-use crate::process::{PidFd, ProcessId, Signal, inherit_only_stdio};
+use crate::process::{PidFd, ProcessId, Signal, boot_id, inherit_only_stdio};
 
 /// A running keeper, whose standard output is the queue. Dropping this starts its hold time.
 #[derive(Debug)]
@@ -140,11 +140,6 @@ fn save(file: &Path, pid: u32) -> io::Result<()> {
         .truncate(false)
         .open(file)?;
     file.write_all_at(text.as_bytes(), 0)
-}
-
-fn boot_id() -> io::Result<String> {
-    let text = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-    Ok(text.trim().to_owned())
 }
 
 /// The standard locations of `sleep`, followed by our own `PATH`.

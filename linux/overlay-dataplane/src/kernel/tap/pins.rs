@@ -20,6 +20,7 @@ use std::{
 use overlay_linux::{
     link::{LinkName, Netlink},
     netns::visit,
+    process::boot_id,
 };
 
 use super::jail;
@@ -163,9 +164,9 @@ fn run_in<R: Send>(netns: Option<&NetNs>, work: impl FnOnce() -> R + Send) -> io
 
 /// A string that distinguishes this device from any other that has had the same name.
 fn identity(device: &LinkName) -> io::Result<String> {
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    let boot = boot_id()?;
     let index = link_index(device)?.ok_or(io::ErrorKind::NotFound)?;
-    Ok(format!("{} {index}\n", boot.trim()))
+    Ok(format!("{boot} {index}\n"))
 }
 
 const ROUTER: &str = "netns";

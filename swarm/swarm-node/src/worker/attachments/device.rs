@@ -1,13 +1,14 @@
 //! The namespace or TAP device of an attachment, and whether it still exists.
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use nix::errno::Errno;
 use overlay_dataplane::{LinkName, NetNs, OpenFileLimit, WorkloadKind, host};
+use overlay_linux::process::{BOOT_ID_PATH, boot_id};
 use serde::{Deserialize, Serialize};
 use swarm_state::{RequestError, RequestErrorKind};
 
@@ -79,7 +80,7 @@ impl From<OpenError> for RequestError {
 impl DeviceIdentity {
     /// Whether the host is known to have rebooted since the device was opened. Does blocking I/O.
     pub(super) fn is_of_earlier_boot(&self) -> bool {
-        fs::read_to_string(BOOT_ID).is_ok_and(|boot_id| boot_id.trim() != self.boot_id)
+        boot_id().is_ok_and(|current| current != self.boot_id)
     }
 }
 
@@ -95,17 +96,14 @@ impl OpenDevice {
             }
         };
 
-        let boot_id = fs::read_to_string(BOOT_ID).map_err(|error| {
+        let boot_id = boot_id().map_err(|error| {
             if OpenFileLimit::cause_of(&error).is_some() {
-                return cannot_open(BOOT_ID, error);
+                return cannot_open(BOOT_ID_PATH, error);
             }
-            let text = format!("cannot read {BOOT_ID}");
+            let text = format!("cannot read {BOOT_ID_PATH}");
             OpenError::Inaccessible(host_problem(text).with_source(error))
         })?;
-        let identity = DeviceIdentity {
-            boot_id: boot_id.trim().to_owned(),
-            number,
-        };
+        let identity = DeviceIdentity { number, boot_id };
         Ok(Self { handle, identity })
     }
 
@@ -288,8 +286,6 @@ fn cannot_open(what: &str, error: io::Error) -> OpenError {
         None => failed.with_source(error),
     })
 }
-
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[cfg(test)]
 mod tests {
