@@ -368,5 +368,5 @@ nix::ioctl_none!(
 
 /// The loopback interface has this index in every namespace.
 const LOOPBACK_INDEX: i32 = 1;
-/// From `asm-generic/socket.h`, since Linux 5.14.
+/// From `asm-generic/socket.h`.
 const SO_NETNS_COOKIE: i32 = 71;

@@ -85,10 +85,7 @@ pub(crate) fn set_for_user_space(interface: &LinkName, version: IpVersion) {
 
 /// Half the size of the kernel's table of connections, which is negative in a namespace that shares the host's.
 fn default_time_wait_buckets() -> Option<u64> {
-    let Some(size) = read("ipv4/tcp_ehash_entries") else {
-        // Before Linux 6.1, the size is not available.
-        return read("ipv4/tcp_max_tw_buckets")?.parse().ok();
-    };
+    let size = read("ipv4/tcp_ehash_entries")?;
     Some(size.parse::<i64>().ok()?.unsigned_abs() / 2)
 }
 

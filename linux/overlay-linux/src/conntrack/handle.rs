@@ -129,7 +129,7 @@ impl Conntrack {
     /// Like [`delete_matching`](Self::delete_matching), but only for connections to this destination
     /// port before NAT. `protocol` is the IANA number of TCP, UDP or SCTP.
     ///
-    /// Since Linux 5.8 the kernel skips the other entries itself, which is about ten times as fast.
+    /// The kernel skips the other entries itself, which is about ten times as fast.
     ///
     /// # Errors
     /// See [`delete_matching`](Self::delete_matching).
@@ -143,7 +143,7 @@ impl Conntrack {
         let attributes = port_filter(protocol, port);
         let filter = attributes.finish().unwrap_or_default();
 
-        // Older kernels ignore the filter, so apply it here as well.
+        // A kernel that ignored the filter would have us delete other ports' entries, so apply it here as well.
         self.sockets()
             .delete_matching(family(ip_version), filter, |entry| {
                 let is_selected =

@@ -48,10 +48,7 @@ impl RawRoute {
 
     /// The link and destination of a local, broadcast or multicast route.
     pub(in crate::link) fn receiving(&self) -> Option<(u32, IpAddr)> {
-        // Before Linux 5.11, the route to `ff00::/8` had the type "unicast".
-        let dest = self.route.dest;
-        let is_for_groups = dest.addr().is_multicast() && dest.prefix_len() == 8;
-        (self.kind != RTN_UNICAST || is_for_groups).then_some((self.index?, dest.addr()))
+        (self.kind != RTN_UNICAST).then_some((self.index?, self.route.dest.addr()))
     }
 }
 
