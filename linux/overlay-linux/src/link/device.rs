@@ -324,11 +324,4 @@ impl NetnsLink {
         self.addresses.insert(address.into());
         self
     }
-
-    /// Adds a route.
-    #[must_use]
-    pub fn with_route(mut self, route: Route) -> Self {
-        self.routes.insert(route);
-        self
-    }
 }

@@ -13,7 +13,7 @@ pub struct Interface {
     pub index: u32,
     /// The name. If that is not UTF-8, this is `?` and the index.
     pub name: LinkName,
-    /// The ownership tag; see [`Ownership::owns_link`](super::Ownership::owns_link).
+    /// The ownership tag; see [`Ownership::group`](super::Ownership::group).
     pub group: LinkGroup,
     /// The link type as the kernel names it (`veth`, `bridge`, `vxlan`, …), or `loopback`, or
     /// `device` for hardware.

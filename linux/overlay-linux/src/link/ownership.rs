@@ -1,7 +1,6 @@
 use std::ops::RangeInclusive;
 
 use super::group::LinkGroup;
-use super::interface::Interface;
 
 /// Defines which objects in a namespace belong to your application. Reconciliation deletes owned
 /// objects that are not desired.
@@ -31,7 +30,7 @@ use super::interface::Interface;
 ///     .with_rules(100..=199);
 ///
 /// for interface in Netlink::open()?.interfaces()? {
-///     if ownership.owns_link(&interface) {
+///     if interface.group == ownership.group() {
 ///         println!("{} is ours", interface.name);
 ///     }
 /// }
@@ -85,12 +84,6 @@ impl Ownership {
     #[must_use]
     pub const fn group(&self) -> LinkGroup {
         self.group
-    }
-
-    /// Whether this interface is an owned link.
-    #[must_use]
-    pub fn owns_link(&self, interface: &Interface) -> bool {
-        interface.group == self.group
     }
 
     /// Whether all routes of this table are owned.

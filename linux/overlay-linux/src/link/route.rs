@@ -169,15 +169,6 @@ impl Rule {
         }
     }
 
-    /// Selects packets from this interface only.
-    #[must_use]
-    pub fn with_iif(self, iif: LinkName) -> Self {
-        Self {
-            iif: Some(iif),
-            ..self
-        }
-    }
-
     /// Ignores the default route of the table.
     #[must_use]
     pub fn without_default_route(self) -> Self {

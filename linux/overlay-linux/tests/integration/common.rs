@@ -98,15 +98,16 @@ pub fn overlay(host: IpAddr, task: &Task, remote_host: IpAddr, remote_task: Ipv4
         tunnel.clone(),
         vxlan.with_mtu(1450_u32).with_master(bridge.clone()),
     );
-    let peer = NetnsLink::new(task.netns.clone(), name("eth0"))
+    let mut peer = NetnsLink::new(task.netns.clone(), name("eth0"))
         .with_mac(MacAddr::from_ipv4(task.ip))
         .with_mtu(1450_u32)
         .with_address(
             ipnet::Ipv4Net::new(task.ip, 24)
                 .map(ipnet::IpNet::V4)
                 .unwrap(),
-        )
-        .with_route(Route::default_via("10.0.1.1".parse().unwrap()));
+        );
+    peer.routes
+        .insert(Route::default_via("10.0.1.1".parse().unwrap()));
     desired.links.insert(
         name("ve1"),
         Link::veth(peer).with_mtu(1450_u32).with_master(bridge),

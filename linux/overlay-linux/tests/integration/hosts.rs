@@ -195,11 +195,9 @@ fn vxlan_to_peer(host: &Host, own: &str, other: &Host, others: &str) -> Desired 
         .onlink(dev.clone())
         .in_table(1001);
     desired.routes.insert(via);
-    desired.rules.insert(
-        Rule::new(IpVersion::V4, 10, 1001)
-            .with_iif(dev.clone())
-            .with_mark(0x102, 0xfff),
-    );
+    let mut rule = Rule::new(IpVersion::V4, 10, 1001).with_mark(0x102, 0xfff);
+    rule.iif = Some(dev.clone());
+    desired.rules.insert(rule);
     // Our rules are evaluated before the local table: the rule with preference 0 is replaced by
     // one with 100.
     desired

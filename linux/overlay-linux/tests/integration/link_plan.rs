@@ -702,8 +702,8 @@ fn rule() -> impl Strategy<Value = Rule> {
         option::of(0..6_u8),
     )
         .prop_map(|(pref, table, mark, iif)| {
-            let rule = Rule::new(IpVersion::V4, pref, table);
-            let rule = iif.map_or(rule.clone(), |iif| rule.with_iif(dev(iif)));
+            let mut rule = Rule::new(IpVersion::V4, pref, table);
+            rule.iif = iif.map(dev);
             mark.map_or(rule.clone(), |mark| rule.with_mark(mark, 0xfff))
         })
 }

@@ -42,12 +42,14 @@ impl Task {
     }
 
     fn peer(&self) -> NetnsLink {
-        NetnsLink::new(self.netns.clone(), name("eth0"))
+        let mut peer = NetnsLink::new(self.netns.clone(), name("eth0"))
             .with_mac(self.mac())
             .with_mtu(1450_u32)
             .with_address(IpNet::new(self.v4().into(), 24).unwrap())
-            .with_address(IpNet::new(self.v6(), 64).unwrap())
-            .with_route(Route::default_via(Ipv4Addr::new(10, 0, 1, 1).into()))
+            .with_address(IpNet::new(self.v6(), 64).unwrap());
+        peer.routes
+            .insert(Route::default_via(Ipv4Addr::new(10, 0, 1, 1).into()));
+        peer
     }
 
     fn key(&self) -> LinkName {

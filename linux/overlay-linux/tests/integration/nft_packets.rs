@@ -169,12 +169,11 @@ impl World {
             name("unc"),
             Link::veth(peer).with_address(net("10.7.0.1/24")),
         );
-        let peer = NetnsLink::new(node.clone(), name("eth0"))
+        let mut peer = NetnsLink::new(node.clone(), name("eth0"))
             .with_mac(NODE_MAC)
-            .with_address(net("169.254.77.2/24"))
-            .with_route(Route::default_via(IpAddr::V4(Ipv4Addr::new(
-                169, 254, 77, 1,
-            ))));
+            .with_address(net("169.254.77.2/24"));
+        peer.routes
+            .insert(Route::default_via(Ipv4Addr::new(169, 254, 77, 1).into()));
         let link = Link::veth(peer)
             .with_mac(OWN_MAC)
             .with_address(net("169.254.77.1/24"));

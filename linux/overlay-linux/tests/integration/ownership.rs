@@ -251,7 +251,7 @@ fn interface(netns: &NetNs, name: &str) -> Interface {
 
 fn owned_links(netlink: &Netlink, ownership: &Ownership) -> Vec<String> {
     let mut interfaces = netlink.interfaces().unwrap();
-    interfaces.retain(|interface| ownership.owns_link(interface));
+    interfaces.retain(|interface| interface.group == ownership.group());
     interfaces
         .iter()
         .map(|interface| interface.name.to_string())

@@ -144,12 +144,14 @@ fn settings_and_addresses_are_reconciled() {
     let task = Arc::new(NetNs::create().unwrap());
     let net = |text: &str| text.parse::<IpNet>().unwrap();
     let peer = |last: u8| {
-        NetnsLink::new(task.clone(), name("eth0"))
+        let mut peer = NetnsLink::new(task.clone(), name("eth0"))
             .with_mtu(1400 + u32::from(last))
             .with_address(net(&format!("10.0.1.{last}/24")))
             .with_address(net("10.0.1.200/24"))
-            .with_address(net("fd00::5/64"))
-            .with_route(Route::default_via("10.0.1.1".parse().unwrap()))
+            .with_address(net("fd00::5/64"));
+        peer.routes
+            .insert(Route::default_via("10.0.1.1".parse().unwrap()));
+        peer
     };
     let mut desired = Desired::default();
     desired.links.insert(
