@@ -43,6 +43,7 @@ mod raft_group;
 pub(crate) mod raft_health;
 mod raft_member;
 mod raft_transport;
+mod rate_limiter;
 mod registration;
 mod relay;
 mod returns;

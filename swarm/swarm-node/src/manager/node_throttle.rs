@@ -3,33 +3,29 @@
 //!
 //! Writes to the store have their own limit, so a program that writes a lot does not delay its node's reports.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
-use swarm_io::Lock;
 use swarm_state::NodeId;
-use tokio::time::sleep_until;
 
+use super::rate_limiter::RateLimiter;
 use crate::clock;
 
-/// Each limit applies after a burst of one minute's worth. It is per node rather than per session, so
-/// reconnecting gains nothing.
-#[derive(Default)]
+/// Each limit applies after a burst of one minute's worth.
 pub(super) struct NodeThrottle {
-    entries: Budget,
-    reads: Budget,
-    lines: Budget,
-}
-
-#[derive(Default)]
-struct Budget {
-    /// When each node will have paid off its earlier costs.
-    paid_at: Lock<BTreeMap<NodeId, Instant>>,
+    entries: RateLimiter,
+    reads: RateLimiter,
+    lines: RateLimiter,
 }
 
 impl NodeThrottle {
+    pub(super) fn new() -> Self {
+        Self {
+            entries: RateLimiter::new(BURST),
+            reads: RateLimiter::new(BURST),
+            lines: RateLimiter::new(BURST),
+        }
+    }
+
     /// Waits until the node may append an entry of `len` bytes: 200 entries or 500 kB per second.
     pub(super) async fn pace_entry(&self, node: NodeId, len: usize) {
         self.entries.pace(node, entry_cost(len)).await;
@@ -50,28 +46,6 @@ impl NodeThrottle {
     pub(super) fn may_log(&self, node: NodeId) -> bool {
         let now = clock::instant();
         self.lines.spend(now, node, COST_PER_LINE).is_ok()
-    }
-}
-
-impl Budget {
-    async fn pace(&self, node: NodeId, cost: Duration) {
-        while let Err(later) = self.spend(clock::instant(), node, cost) {
-            sleep_until(later.into()).await;
-        }
-    }
-
-    /// Accounts for a cost, or returns when to ask again.
-    fn spend(&self, now: Instant, node: NodeId, cost: Duration) -> Result<(), Instant> {
-        let mut nodes = self.paid_at.lock();
-        nodes.retain(|_, paid_at| *paid_at > now);
-
-        let paid_at = nodes.entry(node).or_insert(now);
-        if *paid_at > now + BURST {
-            return Err(*paid_at - BURST);
-        }
-
-        *paid_at += cost;
-        Ok(())
     }
 }
 
@@ -99,33 +73,33 @@ mod tests {
         let [greedy, other] = [1, 2].map(|byte| NodeId::from_random([byte; 16]));
 
         for (len, per_second) in [(0, 200), (100_000, 5)] {
-            let budget = Budget::default();
+            let limiter = NodeThrottle::new().entries;
             let start = clock::instant();
             let mut now = start;
             for _ in 0..=100 * per_second {
-                if let Err(later) = budget.spend(now, greedy, entry_cost(len)) {
+                if let Err(later) = limiter.spend(now, greedy, entry_cost(len)) {
                     now = later;
-                    budget.spend(now, greedy, entry_cost(len)).unwrap();
+                    limiter.spend(now, greedy, entry_cost(len)).unwrap();
                 }
             }
 
             assert_eq!(now + BURST, start + Duration::from_secs(100));
-            assert!(budget.spend(now, greedy, entry_cost(len)).is_err());
-            assert_eq!(budget.spend(now, other, entry_cost(len)), Ok(()));
+            assert!(limiter.spend(now, greedy, entry_cost(len)).is_err());
+            assert_eq!(limiter.spend(now, other, entry_cost(len)), Ok(()));
         }
     }
 
     #[test]
     fn a_node_that_starts_a_thousand_workloads_every_minute_never_waits() {
         let node = NodeId::from_random([1; 16]);
-        let budget = Budget::default();
+        let limiter = NodeThrottle::new().entries;
         let start = clock::instant();
         let entries_per_workload = 10;
 
         for minute in 0..3 {
             let now = start + Duration::from_secs(60 * minute);
             for _ in 0..1000 * entries_per_workload {
-                assert_eq!(budget.spend(now, node, entry_cost(2000)), Ok(()));
+                assert_eq!(limiter.spend(now, node, entry_cost(2000)), Ok(()));
             }
         }
     }
@@ -134,7 +108,7 @@ mod tests {
     #[tokio::main(flavor = "current_thread")]
     async fn expensive_reads_and_log_lines_are_limited_without_delaying_entries() {
         let [reader, doctor, noisy] = [1, 2, 3].map(|byte| NodeId::from_random([byte; 16]));
-        let throttle = NodeThrottle::default();
+        let throttle = NodeThrottle::new();
 
         let catalogs =
             (0..2000).map_while(|_| throttle.pace_catalog(reader, 10_000).now_or_never());

@@ -170,7 +170,7 @@ impl ManagerCore {
             catalog: CatalogCache::default(),
             address_book: Lock::default(),
             node_requests: NodeRequests::default(),
-            throttle: NodeThrottle::default(),
+            throttle: NodeThrottle::new(),
             store_throttle: StoreThrottle::new(),
             store_freshness: Freshness::default(),
             #[cfg(feature = "unstable")]

@@ -13,7 +13,6 @@ mod changes;
 mod content;
 mod history;
 mod value;
-mod write_budget;
 
 pub use area::{Area, INBOXES_PREFIX, MANAGERS_PREFIX, OUTBOXES_PREFIX};
 pub use batch::{
@@ -22,4 +21,3 @@ pub use batch::{
 pub use changes::{Changes, STALE_AFTER};
 pub use content::Store;
 pub use value::{Entry, Value};
-pub use write_budget::WriteBudget;

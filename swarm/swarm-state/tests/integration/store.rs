@@ -1,13 +1,12 @@
 //! The embedding program's store: atomic writes, limits, permissions, and the copies that follow it.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 use swarm_state::object::Epoch;
 use swarm_state::store::{
     Area, Batch, Condition, KEY_OVERHEAD, MANAGERS_PREFIX, MAX_KEY_LEN, MAX_VALUE_LEN, Sequence,
-    Store, WriteBudget,
+    Store,
 };
 use swarm_state::{Operation, ReplyValue, RequestErrorKind as Kind, State};
 
@@ -171,28 +170,6 @@ fn a_worker_is_confined_to_its_area_which_goes_with_it() {
     });
     assert_eq!(world.state.store().list("").count(), 0);
     assert_eq!(write(&mut world, own), Err(Kind::NotFound));
-}
-
-#[test]
-#[expect(clippy::disallowed_methods, reason = "the start of a virtual clock")]
-fn a_flooding_worker_is_slowed_down_and_others_are_not() {
-    let world = World::new(2);
-    for (size, allowed) in [(1, 1000), (125_000, 20)] {
-        let mut budget = WriteBudget::default();
-        let start = Instant::now();
-        let mut now = start;
-        let mut written = 0;
-
-        while now < start + Duration::from_secs(9) {
-            match budget.spend(now, world.nodes[0], size) {
-                Ok(()) => written += 1,
-                Err(later) => now = later,
-            }
-            assert!(written <= allowed);
-        }
-        assert_eq!(written, allowed);
-        assert_eq!(budget.spend(now, world.nodes[1], size), Ok(()));
-    }
 }
 
 #[test]
