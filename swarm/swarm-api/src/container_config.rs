@@ -1,7 +1,7 @@
 //! What a container is created from.
 
 use swarm_state::api_objects;
-use swarm_state::spec::{Driver, Extra, HealthCheck, Labels, Mount, Ulimit};
+use swarm_state::spec::{Driver, Extra, HealthCheck, ImageReference, Labels, Mount, Ulimit};
 
 use crate::{NetworkingConfig, PortMap};
 
@@ -128,21 +128,14 @@ impl Volume {
     /// Whether a task that asks for this driver and its options may use the volume. Leaving either
     /// unspecified accepts anything.
     pub fn suits(&self, wanted: &Driver) -> bool {
-        let driver = short_name(&self.driver);
-        if !wanted.name.is_empty() && short_name(&wanted.name) != driver {
+        let driver = ImageReference::parse(&self.driver).short_name();
+        if !wanted.name.is_empty() && ImageReference::parse(&wanted.name).short_name() != driver {
             return false;
         }
 
         // A plugin's volume may be shared by all nodes, but only the engine that created it has its options.
         driver != "local" || wanted.options.is_empty() || wanted.options == self.options
     }
-}
-
-/// The name of a driver without the default registry and tag.
-fn short_name(driver: &str) -> &str {
-    driver
-        .trim_start_matches("docker.io/")
-        .trim_end_matches(":latest")
 }
 
 #[cfg(test)]

@@ -11,10 +11,8 @@ use overlay_linux::process::inherit_only_stdio;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use swarm_io::files;
-use swarm_state::spec::RegistryAuth;
+use swarm_state::spec::{ImageReference, RegistryAuth};
 use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
-
-use super::reference::DOCKER_HUB;
 
 /// The credentials for the registry with this host name, if the node has any.
 pub(super) async fn find(registry: &str) -> Option<RegistryAuth> {
@@ -49,9 +47,10 @@ fn config_path() -> PathBuf {
 
 /// The key under which `docker login` stores the credentials of a registry.
 fn server_of(registry: &str) -> &str {
-    match registry {
-        DOCKER_HUB | "index.docker.io" => "https://index.docker.io/v1/",
-        _ => registry,
+    if ImageReference::is_docker_hub(registry) {
+        "https://index.docker.io/v1/"
+    } else {
+        registry
     }
 }
 

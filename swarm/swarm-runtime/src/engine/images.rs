@@ -13,12 +13,11 @@ use swarm_io::{
     engine::{Client, EngineError},
     files::{self, LoadError},
 };
-use swarm_state::spec::RegistryAuth;
+use swarm_state::spec::{ImageReference, RegistryAuth};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
     pull::{PullError, Pulls},
-    reference::Reference,
     shared::lock,
 };
 use crate::task_runtime::{RuntimeError, engine_error};
@@ -53,7 +52,7 @@ fn digests(image: &Image) -> BTreeSet<&str> {
     image
         .repo_digests
         .iter()
-        .filter_map(|name| Reference::parse(name).digest)
+        .filter_map(|name| ImageReference::parse(name).digest)
         .collect()
 }
 
@@ -70,7 +69,7 @@ impl Images {
     /// Returns the image, pulling it first if a registry may have a newer version.
     pub(super) async fn get(&self, request: &ImageRequest<'_>) -> Result<Image, RuntimeError> {
         let ImageRequest { client, image, .. } = *request;
-        let reference = Reference::parse(image);
+        let reference = ImageReference::parse(image);
 
         let local = inspect(client, image)
             .await
@@ -132,7 +131,7 @@ impl Images {
 
         // The user has adopted an image that we pulled by digest by tagging it, and a tag by giving it
         // to another image.
-        let reference = Reference::parse(image);
+        let reference = ImageReference::parse(image);
         let was_untagged = reference.digest.is_some() || reference.is_id();
         let pulled_id = self.last_pulled_id(reference).await;
         if let Some(local) = inspect(client, image).await?
@@ -165,7 +164,7 @@ impl Images {
             return Ok(!digests.is_empty());
         }
 
-        let reference = Reference::parse(request.image);
+        let reference = ImageReference::parse(request.image);
         if self.last_pulled_id(reference).await.as_ref() == Some(&local.id) {
             return Ok(true);
         }
@@ -224,7 +223,7 @@ impl Images {
         failed.contains_key(image)
     }
 
-    async fn last_pulled_id(&self, tag: Reference<'_>) -> Option<String> {
+    async fn last_pulled_id(&self, tag: ImageReference<'_>) -> Option<String> {
         let prefix = format!("{} ", tag.local_name());
         let lines = files::with(&self.tags, read_record).await.ok()?;
         let id = lines.iter().find_map(|line| line.strip_prefix(&prefix))?;
@@ -232,7 +231,7 @@ impl Images {
     }
 
     /// Records the ID that a tag was pulled as, or forgets the tag.
-    async fn record_tag(&self, tag: Reference<'_>, id: Option<&str>) {
+    async fn record_tag(&self, tag: ImageReference<'_>, id: Option<&str>) {
         let prefix = format!("{} ", tag.local_name());
         let entry = id.map(|id| format!("{prefix}{id}"));
         change_record(&self.tags, move |lines| {

@@ -37,7 +37,6 @@ mod pause;
 pub(crate) mod pause_process;
 mod pull;
 mod recovery;
-mod reference;
 mod runtime;
 mod settings;
 mod shared;

@@ -10,10 +10,10 @@ use futures_util::future::{BoxFuture, FutureExt, Shared};
 use serde::Deserialize;
 use swarm_io::engine::{Client, EngineError};
 use swarm_io::{Publisher, Subscriber};
-use swarm_state::spec::RegistryAuth;
+use swarm_state::spec::{ImageReference, RegistryAuth};
 use tokio::time::timeout;
 
-use super::{credentials, reference::Reference, shared::lock};
+use super::{credentials, shared::lock};
 
 /// The pulls in progress.
 #[derive(Debug, Default)]
@@ -129,7 +129,7 @@ impl Pull {
                 return result;
             }
 
-            let name = Reference::parse(&self.image).repository;
+            let name = ImageReference::parse(&self.image).repository;
             let amount = state.progress.unwrap_or_default();
             progress(format!("pulling {name}{amount}"));
             states
@@ -163,7 +163,7 @@ impl Puller {
             }
         }
 
-        let of_node = credentials::find(Reference::parse(&self.image).registry()).await;
+        let of_node = credentials::find(ImageReference::parse(&self.image).registry()).await;
         match self.pull(of_node.as_ref()).await {
             Err(PullError::Failed(reason)) => Err(PullError::Failed(first_error.unwrap_or(reason))),
             result => result,
@@ -171,7 +171,7 @@ impl Puller {
     }
 
     async fn pull(&self, auth: Option<&RegistryAuth>) -> Result<(), PullError> {
-        let reference = Reference::parse(&self.image);
+        let reference = ImageReference::parse(&self.image);
         let mut request = self.client.post("/images/create").timeout(MAX_SILENCE);
         request = request.query("fromImage", reference.repository);
         request = request.query("tag", reference.version());

@@ -1,11 +1,9 @@
 //! Detects tasks whose specification is outdated.
 
-use serde_json::Value;
-
 use crate::State;
 use crate::constraint::meets_constraints;
 use crate::object::{Service, Task};
-use crate::spec::{EndpointSpec, PortConfig, TaskSpec};
+use crate::spec::{EndpointSpec, PortConfig};
 
 /// Whether the task has to be replaced because its service's specification has changed. New constraints
 /// that the task's node still meets don't count, and neither does spelling out a default value.
@@ -25,7 +23,7 @@ pub(crate) fn is_dirty(state: &State, service: &Service, task: &Task) -> bool {
     if *task.spec == *template {
         return false;
     }
-    if normalized(&task.spec) != normalized(template) {
+    if task.spec.normalized() != template.normalized() {
         return true;
     }
 
@@ -60,79 +58,4 @@ fn same_port(a: &PortConfig, b: &PortConfig) -> bool {
         && a.mode() == b.mode()
         && a.target_port == b.target_port
         && a.published_port == b.published_port
-}
-
-/// Reduces a specification to a canonical form, with defaults filled in and without the placement or
-/// empty values.
-pub(super) fn normalized(spec: &TaskSpec) -> Value {
-    let mut spec = TaskSpec {
-        placement: None,
-        ..spec.clone()
-    };
-
-    let mut policy = spec.restart_policy();
-    policy.condition = Some(policy.condition());
-    policy.delay = Some(policy.delay());
-    spec.restart_policy = Some(policy);
-
-    if spec.runtime == "container" {
-        spec.runtime.clear();
-    }
-    if let Some(container) = &mut spec.container_spec {
-        container.image = short_image_name(&container.image);
-        container.stop_grace_period = Some(container.stop_grace_period());
-        if container.isolation == "default" {
-            container.isolation.clear();
-        }
-
-        // The `docker` command sorts the mounts in every update. No two have the same target.
-        container.mounts.sort_by(|a, b| a.target.cmp(&b.target));
-    }
-
-    prune(serde_json::to_value(spec).unwrap_or_default())
-}
-
-/// The name without the default registry and tag, which clients add and remove.
-fn short_image_name(image: &str) -> String {
-    let path = image.strip_prefix("docker.io/").unwrap_or(image);
-    let name = path.strip_prefix("library/").unwrap_or(path);
-    let untagged = name.strip_suffix(":latest").unwrap_or(name);
-    untagged.replace(":latest@", "@")
-}
-
-/// Removes fields that are null, empty, zero or false.
-fn prune(value: Value) -> Value {
-    match value {
-        Value::Object(fields) => {
-            let kept = fields
-                .into_iter()
-                .map(|(key, value)| match key.as_str() {
-                    "Labels" | "Options" | "Sysctls" => (key, value), // maps of the user
-                    _ => (key, prune(value)),
-                })
-                .filter(|(key, value)| !means_absent(key, value));
-            Value::Object(kept.collect())
-        }
-        Value::Array(items) => Value::Array(items.into_iter().map(prune).collect()),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value,
-    }
-}
-
-/// For a few fields, zero is a setting, and only an absent value means the engine's default.
-fn means_absent(key: &str, value: &Value) -> bool {
-    match key {
-        "Init" | "MemorySwappiness" | "SwapBytes" => value.is_null(),
-        _ => is_zero_value(value),
-    }
-}
-
-fn is_zero_value(value: &Value) -> bool {
-    match value {
-        Value::Null | Value::Bool(false) => true,
-        Value::Bool(true) => false,
-        Value::Number(number) => number.as_f64() == Some(0.0),
-        Value::String(text) => text.is_empty(),
-        Value::Array(items) => items.is_empty(),
-        Value::Object(fields) => fields.is_empty(),
-    }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::dirty::normalized;
 use crate::spec::migrated::{FINISHED, MIGRATED, NODE_IDS, NODES, PORTS};
 use crate::spec::{PublishMode, ServiceSpec};
 
@@ -31,7 +30,7 @@ pub fn keep_migrated(current: &ServiceSpec, next: &mut ServiceSpec) {
     replace_node_ids(current, next);
 
     if current.replicas() != next.replicas()
-        || normalized(&current.task_template) != normalized(&next.task_template)
+        || current.task_template.normalized() != next.task_template.normalized()
     {
         next.labels.remove(FINISHED);
     }

@@ -1,5 +1,6 @@
 //! What a task needs from its node: which images and options work only with a container engine.
 
+use super::image::split_suffix;
 use super::lenient::is_default;
 use super::{ContainerSpec, Mount, Storage, TaskSpec};
 
@@ -42,11 +43,9 @@ impl BuiltInImage {
             return Some(Self::HostProgram { path });
         }
 
-        // A colon before a slash belongs to the port of a registry.
-        let name = match image.rsplit_once(':') {
-            Some((name, tag)) if !tag.contains('/') => name,
-            Some(_) | None => image,
-        };
+        // The short name would also match `docker.io/library/hello`, which must remain an ordinary image.
+        // `State::apply` depends on the result, so old and new managers have to accept the same spellings.
+        let (name, _) = split_suffix(image, ':');
         match name.strip_prefix("docker.io/").unwrap_or(name) {
             "hello" | "swarm/hello" | "builtin/hello" => Some(Self::Hello),
             "huyinghuan/helloworld" => Some(Self::HelloWorld),

@@ -3,7 +3,7 @@
 use swarm_api::ServiceView;
 use swarm_node::unstable::shell;
 use swarm_state::object::UpdateState;
-use swarm_state::spec::BuiltInImage;
+use swarm_state::spec::{BuiltInImage, ImageReference};
 
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Service, Snapshot};
@@ -58,7 +58,7 @@ pub(super) fn review(snapshot: &Snapshot, report: &mut Report) {
 
 /// Images with a plain name are public, or were built on the host.
 fn may_need_credentials(image: &str) -> bool {
-    let name = image.strip_prefix("docker.io/library/").unwrap_or(image);
+    let name = ImageReference::parse(image).short_name();
     name.contains('/') && BuiltInImage::parse(image).is_none()
 }
 

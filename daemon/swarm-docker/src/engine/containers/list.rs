@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use swarm_api::{ContainerSummary, DiskUsage};
 use swarm_node::unstable::OwnTask;
+use swarm_state::spec::ImageReference;
 
 use super::additions::Additions;
 use super::process;
@@ -111,7 +112,7 @@ pub(crate) async fn disk_usage(
 
 fn matches_process(filters: &Filters, own: &OwnTask) -> bool {
     let name = own.task.container_name();
-    let image = process::image(own);
+    let image = ImageReference::parse(process::image(own)).short_name();
     let exit_code = own.task.has_ended().then_some(own.container.exit_code);
 
     // Docker's container names start with a slash, so filters such as `^/web` have to match too.
@@ -125,7 +126,7 @@ fn matches_process(filters: &Filters, own: &OwnTask) -> bool {
             exit_code.is_some_and(|code| wanted == code.to_string())
         })
         && filters.any_value("ancestor", |wanted| {
-            wanted == image || format!("{wanted}:latest") == image
+            ImageReference::parse(wanted).short_name() == image
         })
         && !ENGINE_FILTERS.iter().any(|key| filters.has(key))
 }
