@@ -30,7 +30,7 @@ impl Epochs {
     }
 
     pub(crate) fn is_past(&self, epoch: Epoch) -> bool {
-        self.left.contains(&epoch) || self.chain.takeover_of(epoch).is_some()
+        self.chain.is_past(epoch, &self.left)
     }
 
     pub(crate) fn enter(&mut self, chain: EpochChain) {

@@ -81,7 +81,7 @@ impl StoredEpoch {
 
     /// Whether the node or its cluster has moved on from `epoch`.
     pub(crate) fn is_past(&self, epoch: Epoch) -> bool {
-        self.left.contains(&epoch) || self.chain.takeover_of(epoch).is_some()
+        self.chain.is_past(epoch, &self.left)
     }
 }
 
@@ -247,12 +247,23 @@ const CONFLICT_RETENTION: Duration = Duration::from_secs(15);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rpc::samples::fixtures;
 
     #[test]
     #[tokio::main(flavor = "current_thread")]
     async fn the_contest_of_version_0_3_is_loaded() {
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.3/contested");
-        let epochs = Epochs::load(StoredEpoch::default(), file.into()).await;
+        assert_sample_is_loaded("0.3").await;
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_contest_of_version_0_4_is_loaded() {
+        assert_sample_is_loaded("0.4").await;
+    }
+
+    async fn assert_sample_is_loaded(version: &str) {
+        let file = fixtures(version).join("contested");
+        let epochs = Epochs::load(StoredEpoch::default(), file).await;
         assert_eq!(epochs.refused_epochs(), ["7".parse().unwrap()]);
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{election::LEADER_TIMEOUT, object::Epoch};
+use crate::{NodeId, State, election::LEADER_TIMEOUT, object::Epoch};
 
 /// An epoch, and those that it was recovered from.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -52,9 +52,52 @@ pub struct EpochStatus {
     pub is_contested: bool,
 }
 
-/// What a node does about a manager of an epoch that it has never been in.
+/// A node that has to decide about a manager of another epoch.
+#[derive(Clone, Copy, Debug)]
+pub struct Observer<'a> {
+    /// The node's own epoch.
+    pub status: &'a EpochStatus,
+    /// The epochs that it has been in before.
+    pub left: &'a [Epoch],
+    /// The epochs that it has refused to follow.
+    pub refused: &'a [Epoch],
+    /// What it knows in its role.
+    pub role: Role<'a>,
+}
+
+/// What an [`Observer`] knows about the managers of its own epoch.
+#[derive(Clone, Copy, Debug)]
+pub enum Role<'a> {
+    /// It is one of them.
+    Manager {
+        /// Its copy of the cluster state.
+        state: &'a State,
+        /// Its view of the Raft group.
+        raft: RaftView,
+    },
+    /// It is a worker.
+    Worker {
+        /// Whether one of its own managers still responds, even without a leader.
+        has_manager: bool,
+    },
+}
+
+/// A manager's view of its Raft group.
+#[derive(Clone, Copy, Debug)]
+pub struct RaftView {
+    /// Whether it has a leader.
+    pub has_leader: bool,
+    /// The last entry that it knows to be committed.
+    pub committed: LogPosition,
+}
+
+/// What a node does about a manager of another epoch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Decision {
+    /// It forgets about that manager, which has been removed from the cluster.
+    Ignore,
+    /// It sees no conflict, because that manager is going to follow this node's epoch.
+    ExpectFollower,
     /// It enters that epoch as a worker.
     Follow,
     /// It cannot tell yet whether its own managers are lost.
@@ -91,6 +134,11 @@ impl EpochChain {
         end.term >= committed.term && end.index >= committed.index
     }
 
+    /// Whether a node that has `left` these epochs, or its cluster, has moved on from `epoch`.
+    pub fn is_past(&self, epoch: Epoch, left: &[Epoch]) -> bool {
+        left.contains(&epoch) || self.takeover_of(epoch).is_some()
+    }
+
     /// Returns `None` if `epoch` is not a predecessor.
     pub fn takeover_of(&self, epoch: Epoch) -> Option<Takeover> {
         self.predecessors
@@ -99,16 +147,42 @@ impl EpochChain {
     }
 }
 
+impl Observer<'_> {
+    /// Decides about the manager `node`, given what it has reported about its epoch and its Raft group.
+    pub fn decide(&self, node: NodeId, other: &EpochStatus, other_raft: RaftView) -> Decision {
+        if let Role::Manager { state, .. } = self.role
+            && state.was_removed(node)
+        {
+            return Decision::Ignore;
+        }
+
+        let chain = &self.status.chain;
+        let epoch = other.chain.epoch;
+        if other_raft.can_give_way(epoch, chain) {
+            return Decision::ExpectFollower;
+        }
+        if chain.is_past(epoch, self.left) || self.refused.contains(&epoch) {
+            return Decision::Refuse;
+        }
+
+        match self.role {
+            Role::Manager { raft, .. } => self.status.manager_decides(raft, other),
+            Role::Worker { has_manager } => self.status.worker_decides(has_manager, other),
+        }
+    }
+}
+
+impl RaftView {
+    /// A manager of `epoch` that follows another one gives up its log, so it does that only if it has no leader
+    /// and the successor contains everything that it knows to be committed.
+    fn can_give_way(self, epoch: Epoch, successor: &EpochChain) -> bool {
+        !self.has_leader && successor.continues(epoch, self.committed)
+    }
+}
+
 impl EpochStatus {
-    /// Decides for a manager of this epoch. A manager that follows gives up its log, so it does that only if it
-    /// has no leader and the other epoch contains everything that it knows to be committed.
-    pub fn manager_decides(
-        &self,
-        has_leader: bool,
-        committed: LogPosition,
-        other: &Self,
-    ) -> Decision {
-        if has_leader || !other.chain.continues(self.chain.epoch, committed) {
+    fn manager_decides(&self, raft: RaftView, other: &Self) -> Decision {
+        if !raft.can_give_way(self.chain.epoch, &other.chain) {
             Decision::Refuse
         } else if self.leader_silence.unwrap_or(self.age) < LEADER_TIMEOUT {
             // Managers that have just returned with a quorum may still elect a leader.
@@ -118,9 +192,7 @@ impl EpochStatus {
         }
     }
 
-    /// Decides for a worker of this epoch. `has_manager` says whether one of its own managers still answers,
-    /// even without a leader.
-    pub fn worker_decides(&self, has_manager: bool, other: &Self) -> Decision {
+    fn worker_decides(&self, has_manager: bool, other: &Self) -> Decision {
         // Workers must not abandon a working cluster for a mistaken recovery. If we have heard from our leader
         // since the other epoch began, our managers were not lost at that time.
         let had_leader = self

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use swarm_state::epochs::{Decision, EpochChain, LogPosition};
+use swarm_state::epochs::{Decision, EpochChain, LogPosition, Observer, RaftView, Role};
 use swarm_state::object::Epoch;
 
 use super::World;
 use crate::check::{StateCheck, Violation};
+use crate::manager::Manager;
 use crate::message::Message;
 use crate::{Mutation, NodeIndex};
 
@@ -105,10 +106,6 @@ impl World {
 
     fn greet(&mut self, node: NodeIndex, manager: NodeIndex) {
         let epoch = self.epoch_of(manager);
-        if self.node(node).epochs.refused.contains(&epoch) {
-            return;
-        }
-
         match self.decide(node, manager) {
             Decision::Follow => {
                 if self.has_authority(node) {
@@ -116,47 +113,51 @@ impl World {
                 }
                 self.enter_epoch(node, self.node(manager).epochs.chain.clone());
             }
-            Decision::Refuse => self.node_mut(node).epochs.refused.push(epoch),
-            Decision::Wait => {}
+            Decision::Refuse => {
+                let refused = &mut self.node_mut(node).epochs.refused;
+                if !refused.contains(&epoch) {
+                    refused.push(epoch);
+                }
+            }
+            Decision::Ignore | Decision::ExpectFollower | Decision::Wait => {}
         }
     }
 
     fn decide(&self, node: NodeIndex, other: NodeIndex) -> Decision {
         let epochs = &self.node(node).epochs;
-        if epochs.is_past(self.epoch_of(other)) {
-            let (has_leader, committed) =
-                self.raft_status(other).expect("only managers are greeted");
-            let is_lost = !has_leader && epochs.chain.continues(self.epoch_of(other), committed);
-            return if is_lost {
-                Decision::Wait
-            } else {
-                Decision::Refuse
-            };
-        }
-        if self.config.mutation == Some(Mutation::RecoveriesObeyed) {
+        if self.config.mutation == Some(Mutation::RecoveriesObeyed)
+            && !epochs.is_past(self.epoch_of(other))
+        {
             return Decision::Follow;
         }
 
-        let own = epochs.status(self.now);
-        let theirs = self.node(other).epochs.status(self.now);
-        if let Some((has_leader, committed)) = self.raft_status(node) {
-            return own.manager_decides(has_leader, committed, &theirs);
-        }
-
-        let has_manager = self
-            .nodes()
-            .any(|manager| self.epoch_of(manager) == epochs.own() && self.can_greet(node, manager));
-        own.worker_decides(has_manager, &theirs)
+        let observer = Observer {
+            status: &epochs.status(self.now),
+            left: &epochs.left,
+            refused: &epochs.refused,
+            role: self.role_in_epoch(node),
+        };
+        let status = self.node(other).epochs.status(self.now);
+        let manager = self
+            .node(other)
+            .manager()
+            .expect("only managers are greeted");
+        observer.decide(other.node_id(), &status, raft_view(manager))
     }
 
-    /// Whether a manager has a leader, and what it knows to be committed.
-    fn raft_status(&self, node: NodeIndex) -> Option<(bool, LogPosition)> {
-        let status = self.node(node).manager()?.raft().status();
-        let committed = LogPosition {
-            term: status.commit_term,
-            index: status.commit,
-        };
-        Some((status.leader.is_some(), committed))
+    fn role_in_epoch(&self, node: NodeIndex) -> Role<'_> {
+        if let Some(manager) = self.node(node).manager() {
+            return Role::Manager {
+                state: manager.state(),
+                raft: raft_view(manager),
+            };
+        }
+
+        let epoch = self.epoch_of(node);
+        let has_manager = self
+            .nodes()
+            .any(|manager| self.epoch_of(manager) == epoch && self.can_greet(node, manager));
+        Role::Worker { has_manager }
     }
 
     fn can_greet(&self, node: NodeIndex, manager: NodeIndex) -> bool {
@@ -188,6 +189,17 @@ impl World {
 
     fn epoch_of(&self, node: NodeIndex) -> Epoch {
         self.node(node).epochs.own()
+    }
+}
+
+fn raft_view(manager: &Manager) -> RaftView {
+    let status = manager.raft().status();
+    RaftView {
+        has_leader: status.leader.is_some(),
+        committed: LogPosition {
+            term: status.commit_term,
+            index: status.commit,
+        },
     }
 }
 

@@ -12,7 +12,7 @@ use overlay_gossip::{Config, NameProbe, NodeName, Profile};
 use swarm_io::tick;
 use swarm_state::{
     NodeId, State,
-    epochs::{Decision, EpochChain, EpochStatus},
+    epochs::{Decision, Observer, RaftView, Role},
 };
 use tokio::{
     net::{TcpStream, UdpSocket},
@@ -84,17 +84,13 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
         welcome,
     } in others
     {
-        if manager.is_some_and(|manager| manager.read(|state| state.was_removed(node))) {
-            continue;
-        }
-        epochs.greet_later(addr);
-
-        if is_going_to_follow(&epochs.stored.chain, &welcome) {
-            continue;
+        let decision = decide(epochs, manager, has_manager, node, &welcome);
+        if decision != Decision::Ignore {
+            epochs.greet_later(addr);
         }
 
         let statement = welcome.statement;
-        match decide(epochs, manager, has_manager, &statement.status) {
+        match decision {
             Decision::Follow => {
                 epochs.follow(Successor {
                     statement,
@@ -103,7 +99,7 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
                 return;
             }
             Decision::Wait if statement.status.is_contested => epochs.note_conflict(addr),
-            Decision::Wait => {}
+            Decision::Ignore | Decision::ExpectFollower | Decision::Wait => {}
             Decision::Refuse => {
                 epochs.refuse(addr, statement.epoch()).await;
                 epochs.note_conflict(addr);
@@ -112,27 +108,38 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
     }
 }
 
-/// A manager that our recovery has replaced is no conflict if it has no leader and we have all of its entries.
-fn is_going_to_follow(own: &EpochChain, welcome: &Welcome) -> bool {
-    !welcome.has_leader && own.continues(welcome.statement.epoch(), welcome.committed)
-}
-
+/// Gathers what this node knows, and lets [`Observer`] decide about the manager `node`.
 fn decide(
     epochs: &Epochs,
     manager: Option<&Manager>,
     has_manager: bool,
-    other: &EpochStatus,
+    node: NodeId,
+    welcome: &Welcome,
 ) -> Decision {
-    let epoch = other.chain.epoch;
-    if epochs.stored.is_past(epoch) || epochs.refused_epochs().contains(&epoch) {
-        return Decision::Refuse;
-    }
+    let status = epochs.statement().status;
+    let refused = epochs.refused_epochs();
+    let other_raft = RaftView {
+        has_leader: welcome.has_leader,
+        committed: welcome.committed,
+    };
+    let decide_as = |role: Role<'_>| {
+        let observer = Observer {
+            status: &status,
+            left: &epochs.stored.left,
+            refused: &refused,
+            role,
+        };
+        observer.decide(node, &welcome.statement.status, other_raft)
+    };
 
-    let own = epochs.statement().status;
-    match manager {
-        Some(manager) => own.manager_decides(manager.has_leader(), manager.committed(), other),
-        None => own.worker_decides(has_manager, other),
-    }
+    let Some(manager) = manager else {
+        return decide_as(Role::Worker { has_manager });
+    };
+    let raft = RaftView {
+        has_leader: manager.has_leader(),
+        committed: manager.committed(),
+    };
+    manager.read(|state| decide_as(Role::Manager { state, raft }))
 }
 
 /// Tells the nodes that have not returned after a recovery where this manager is.
@@ -221,32 +228,3 @@ async fn call(source: SocketAddr, nodes: &[(NodeId, IpAddr)], port: u16) -> io::
 /// Limits the concurrent port checks, each of which takes a socket.
 const MAX_CHECKS: usize = 128;
 const LABEL: &str = "recovery";
-
-#[cfg(test)]
-mod tests {
-    use swarm_state::epochs::{LogPosition, Takeover};
-
-    use super::*;
-    use crate::epoch::Statement;
-
-    #[test]
-    fn a_replaced_manager_is_harmless_only_without_a_leader_or_further_entries() {
-        let end = LogPosition { term: 2, index: 10 };
-        let own = EpochChain::default().followed_by("7".parse().unwrap(), Takeover::Continued(end));
-
-        for (has_leader, index, is_harmless) in
-            [(false, 10, true), (true, 10, false), (false, 11, false)]
-        {
-            let welcome = Welcome {
-                statement: Statement {
-                    status: EpochStatus::default(),
-                    origin: None,
-                },
-                has_leader,
-                committed: LogPosition { index, ..end },
-                refusal: None,
-            };
-            assert_eq!(is_going_to_follow(&own, &welcome), is_harmless);
-        }
-    }
-}

@@ -1,9 +1,13 @@
-//! What the state says about nodes, workloads and revisions after a recovery.
+//! What the state says about nodes, workloads and revisions after a recovery, and which epoch a node follows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
+use swarm_state::election::LEADER_TIMEOUT;
+use swarm_state::epochs::{
+    Decision, EpochChain, EpochStatus, LogPosition, Observer, RaftView, Role, Takeover,
+};
 use swarm_state::object::{Epoch, Hold, TaskState};
 use swarm_state::returning::RunningWorkloads;
 use swarm_state::spec::{Availability, NodeRole, NodeState};
@@ -253,6 +257,82 @@ fn an_update_from_before_a_recovery_does_not_promote_a_lost_manager_again() {
     });
     assert!(text.contains("update out of sequence"), "{text}");
 }
+
+#[test]
+fn a_replaced_manager_is_harmless_only_without_a_leader_or_further_entries() {
+    let observer = Observer {
+        status: &continued_epoch(),
+        left: &[],
+        refused: &[],
+        role: Role::Worker { has_manager: true },
+    };
+    let replaced = NodeId::from_random([1; 16]);
+
+    for (has_leader, index, expected) in [
+        (false, 10, Decision::ExpectFollower),
+        (true, 10, Decision::Refuse),
+        (false, 11, Decision::Refuse),
+    ] {
+        let raft = RaftView {
+            has_leader,
+            committed: LogPosition { index, ..LOG_END },
+        };
+        assert_eq!(
+            observer.decide(replaced, &EpochStatus::default(), raft),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_manager_follows_neither_a_removed_node_nor_an_epoch_that_it_has_left_or_refused() {
+    let mut world = World::new(3);
+    let (member, removed) = (world.nodes[1], world.nodes[2]);
+    world.ok(Operation::RemoveNode {
+        id: removed,
+        force: true,
+    });
+
+    let status = EpochStatus {
+        age: LEADER_TIMEOUT,
+        ..EpochStatus::default()
+    };
+    let raft = RaftView {
+        has_leader: false,
+        committed: LOG_END,
+    };
+    let other = continued_epoch();
+    let epoch = [other.chain.epoch];
+
+    for (node, left, refused, expected) in [
+        (member, &[][..], &[][..], Decision::Follow),
+        (removed, &[], &[], Decision::Ignore),
+        (member, &epoch, &[], Decision::Refuse),
+        (member, &[], &epoch, Decision::Refuse),
+    ] {
+        let observer = Observer {
+            status: &status,
+            left,
+            refused,
+            role: Role::Manager {
+                state: &world.state,
+                raft,
+            },
+        };
+        assert_eq!(observer.decide(node, &other, raft), expected);
+    }
+}
+
+/// A recovery that has continued the first epoch's log from [`LOG_END`].
+fn continued_epoch() -> EpochStatus {
+    let epoch = "7".parse().unwrap();
+    EpochStatus {
+        chain: EpochChain::default().followed_by(epoch, Takeover::Continued(LOG_END)),
+        ..EpochStatus::default()
+    }
+}
+
+const LOG_END: LogPosition = LogPosition { term: 2, index: 10 };
 
 fn recover(world: &mut World) {
     world.ok(Operation::ForceNewCluster {
