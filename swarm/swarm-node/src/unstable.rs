@@ -25,6 +25,7 @@ pub use crate::{
         NodeStats, OwnTask, RawNode, RestoreMode, StartError,
     },
     rpc::{LogItem, LogOptions, TaskLine, TaskLogs},
+    worker::attachments::is_attachment_dns_addr,
     worker::tasks::health::{HealthChange, HealthResult, HealthStatus, TaskHealth},
 };
 

@@ -15,6 +15,7 @@ use overlay_linux::untrusted_file::{self, overwrite};
 use swarm_api::ContainerDetails;
 use swarm_io::files;
 use swarm_node::AttachmentStatus;
+use swarm_node::unstable::is_attachment_dns_addr;
 
 use crate::api::app::records::cannot_write;
 use crate::api::error::ApiError;
@@ -124,9 +125,9 @@ pub(super) fn replace_servers(
     result
 }
 
-/// Whether an attachment can have this DNS address. The node gives out 32 of them, beginning with Docker's.
+/// Whether an attachment can have this DNS address.
 pub(super) fn is_ours(server: &DnsServer) -> bool {
-    matches!(server.unscoped_addr(), Some(IpAddr::V4(addr)) if matches!(addr.octets(), [127, 0, 0, 11..=42]))
+    matches!(server.unscoped_addr(), Some(IpAddr::V4(addr)) if is_attachment_dns_addr(addr))
 }
 
 /// Whether the file has changed since the engine wrote it for the container with the process `pid`.
@@ -191,8 +192,18 @@ mod tests {
     #[test]
     #[tokio::main(flavor = "current_thread")]
     async fn the_saved_resolv_conf_of_version_0_3_is_loaded() {
-        let dir =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3/attached/3f9c1e7a52b4");
+        assert_sample_is_loaded("0.3").await;
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_saved_resolv_conf_of_version_0_4_is_loaded() {
+        assert_sample_is_loaded("0.4").await;
+    }
+
+    async fn assert_sample_is_loaded(version: &str) {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join(format!("tests/fixtures/{version}/attached/3f9c1e7a52b4"));
         let servers = engine_dns_servers(&dir, &ContainerDetails::default()).await;
         assert_eq!(servers, [IpAddr::from([192, 0, 2, 53])]);
     }

@@ -41,6 +41,8 @@ use std::sync::Arc;
 use swarm_io::TaskGroup;
 use swarm_state::{Assignment, worker::attachments::AttachmentSupervisor};
 
+#[cfg(feature = "unstable")]
+pub use self::slot::is_attachment_dns_addr;
 pub(crate) use self::{
     calls::{attach, check, detach, detach_all, set_ready, wait_until_drained},
     describe::statuses,

@@ -1,6 +1,6 @@
 //! Picks an interface name and a DNS address for a new attachment.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::{collections::BTreeSet, net::Ipv4Addr, ops::Range};
 
 use overlay_dataplane::{LinkName, dns};
 use swarm_state::{RequestError, RequestErrorKind};
@@ -67,11 +67,7 @@ pub(super) fn select<'a>(
         }
     };
 
-    let first = dns::SERVER_ADDR.to_bits();
-    let Some(dns_addr) = (first..first + MAX_PER_NAMESPACE)
-        .map(Ipv4Addr::from_bits)
-        .find(|addr| !dns_addrs.contains(addr))
-    else {
+    let Some(dns_addr) = DNS_ADDRS.into_iter().find(|addr| !dns_addrs.contains(addr)) else {
         let text = format!("the network namespace has {MAX_PER_NAMESPACE} attachments, the limit");
         return Err(RequestError::new(RequestErrorKind::ResourceExhausted, text));
     };
@@ -115,5 +111,14 @@ pub(super) fn conflict(text: String) -> RequestError {
     RequestError::new(RequestErrorKind::AlreadyExists, text)
 }
 
+/// Whether an attachment can have this DNS address.
+#[cfg(feature = "unstable")]
+#[must_use]
+pub fn is_attachment_dns_addr(addr: Ipv4Addr) -> bool {
+    DNS_ADDRS.contains(&addr)
+}
+
+const DNS_ADDRS: Range<Ipv4Addr> =
+    dns::SERVER_ADDR..Ipv4Addr::from_bits(dns::SERVER_ADDR.to_bits() + MAX_PER_NAMESPACE);
 /// Keeps the per-attachment DNS addresses below 127.0.0.53, which systemd-resolved uses.
 const MAX_PER_NAMESPACE: u32 = 32;
