@@ -44,18 +44,10 @@ impl SubnetUsage {
 }
 
 impl State {
-    /// The usage of a network's subnets; none if the network does not exist.
-    pub fn network_usage(&self, network: NetworkId) -> Vec<SubnetUsage> {
-        self.network_usage_at_ms(network, self.now.as_millis())
-    }
-
-    /// Like [`network_usage`](Self::network_usage), but at the given time on the leader's clock. This
-    /// accounts for quarantines that have expired since the last command.
+    /// The usage of a network's subnets at the given time on the leader's clock; none if the network does not
+    /// exist. This accounts for quarantines that have expired since the last command.
     pub fn network_usage_at(&self, network: NetworkId, clock: Timestamp) -> Vec<SubnetUsage> {
-        self.network_usage_at_ms(network, self.time_at(clock).as_millis())
-    }
-
-    fn network_usage_at_ms(&self, network: NetworkId, now_ms: u64) -> Vec<SubnetUsage> {
+        let now_ms = self.time_at(clock).as_millis();
         self.ipam
             .usage_by_owner(&network_key(network), now_ms)
             .into_iter()

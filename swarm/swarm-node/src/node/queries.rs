@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use overlay_dataplane::DataPlaneFailure;
 use swarm_state::{
     AssignedNetwork, Assignment, Change, NetworkId, NodeId, RequestError, State, TaskId,
     spec::NodeDescription,
@@ -150,16 +149,6 @@ impl RawNode {
     #[must_use]
     pub fn assignment(&self) -> Option<Arc<Assignment>> {
         self.active()?.worker.assignment()
-    }
-
-    /// Returns the parts of the desired network state that could not be applied to the kernel. Empty on a
-    /// healthy node.
-    #[must_use]
-    pub fn data_plane_failures(&self) -> Vec<DataPlaneFailure> {
-        let Some(node) = self.active() else {
-            return Vec::new();
-        };
-        node.worker.network().failures()
     }
 
     /// Streams the output of tasks on any node. Tasks on nodes that don't respond are reported as a gap.

@@ -343,7 +343,7 @@ fn waiting_reason(state: &State, service: ServiceId) -> Option<String> {
 fn free_addresses(cluster: &Cluster, network: NetworkId) -> u128 {
     cluster.read(0, |state| {
         state
-            .network_usage(network)
+            .network_usage_at(network, state.date_of(state.now()))
             .iter()
             .map(|subnet| subnet.free)
             .sum()

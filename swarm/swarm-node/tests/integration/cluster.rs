@@ -21,6 +21,7 @@ use overlay_linux::{
     netns::NetNs,
 };
 use swarm_node::{
+    Cause,
     runtime::Stream,
     unstable::{InitRequest, JoinRequest, LogOptions, NodeConfig, RawNode},
 };
@@ -430,10 +431,20 @@ impl TestNode {
         self.netns.run(|| command.args(words).output())?
     }
 
+    /// Describes the parts of the desired network state that the node could not apply.
+    pub fn data_plane_failures(&self) -> Vec<String> {
+        self.handle
+            .findings()
+            .into_iter()
+            .filter(|finding| finding.cause == Cause::DataPlaneFailure)
+            .map(|finding| finding.problem)
+            .collect()
+    }
+
     /// Prints everything that can explain a failure.
     fn print(&self) {
         println!("{}: {:?}", self.name, self.handle.local_status());
-        for failure in self.handle.data_plane_failures() {
+        for failure in self.data_plane_failures() {
             println!("{}: data plane failure: {failure}", self.name);
         }
         let _ = self.handle.read(|state| {

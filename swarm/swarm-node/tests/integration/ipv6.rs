@@ -242,7 +242,7 @@ fn published_ports_work_over_ipv6_and_keep_the_client_address() {
         "{requests_by_node:?}"
     );
     for node in 0..2 {
-        let failures = cluster.nodes[node].handle.data_plane_failures();
+        let failures = cluster.nodes[node].data_plane_failures();
         assert!(failures.is_empty(), "{failures:?}");
         // Router advertisements are accepted from the segment, not from tasks and not from the
         // ingress network.
@@ -410,7 +410,7 @@ fn hosts_without_ipv6_have_all_other_functions() {
         wait_for_answer(&cluster.client, SocketAddr::new(node.addr, 8080));
         wait_for_answer(&node.netns, SocketAddr::from(([127, 0, 0, 1], 8080)));
         wait_until("nothing fails", TIMEOUT, || {
-            node.handle.data_plane_failures().is_empty()
+            node.data_plane_failures().is_empty()
         });
     }
     // Tasks use IPv6 in their own namespaces.
@@ -444,8 +444,8 @@ fn tunnels_that_are_too_small_for_ipv6_carry_ipv4() {
     for node in &cluster.nodes {
         wait_for_nodes(&cluster.client, SocketAddr::new(node.addr, 8080), 2);
         wait_until("only IPv6 is reported", TIMEOUT, || {
-            let failures = node.handle.data_plane_failures();
-            matches!(&failures[..], [only] if only.reason.contains("not served over IPv6"))
+            let failures = node.data_plane_failures();
+            matches!(&failures[..], [only] if only.contains("not served over IPv6"))
         });
     }
 }

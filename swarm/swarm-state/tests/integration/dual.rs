@@ -219,7 +219,7 @@ fn used(world: &World, network: NetworkId) -> Vec<(u128, u128)> {
     let each = |usage: &SubnetUsage| (usage.free, usage.quarantined);
     world
         .state
-        .network_usage(network)
+        .network_usage_at(network, world.now)
         .iter()
         .map(each)
         .collect()

@@ -318,7 +318,7 @@ fn the_usage_of_a_network_is_counted() {
     world.settle();
     world.scale(service, 2);
     world.settle();
-    let [v4, v6] = &world.state.network_usage(network)[..] else {
+    let [v4, v6] = &world.state.network_usage_at(network, world.now)[..] else {
         panic!()
     };
     assert_eq!(
@@ -339,7 +339,7 @@ fn the_usage_of_a_network_is_counted() {
     assert!(
         world
             .state
-            .network_usage(NetworkId::from_random([1; 16]))
+            .network_usage_at(NetworkId::from_random([1; 16]), world.now)
             .is_empty()
     );
 }

@@ -37,8 +37,6 @@ use overlay_dataplane::{
     Config, DataPlane, GroPort, HostProfile, NetNs, NetworkKind, Phase, PortKey, PublishedPort,
     Report, StartError, State, UpdateError,
 };
-#[cfg(feature = "unstable")]
-use overlay_dataplane::{DataPlaneFailure, FailedObject};
 use overlay_gossip::tokio::Agent;
 use swarm_io::{Lock, LockGuard, OwnThread, Publisher, Subscriber, blocking};
 use swarm_state::{
@@ -203,15 +201,6 @@ impl NodeNetwork {
     /// The result of the data plane's last pass.
     pub(crate) fn report(&self) -> Arc<Report> {
         Subscriber::from(self.data_plane.reports()).get()
-    }
-
-    /// Returns what the data plane failed to apply. Conflicts within the desired state are omitted: the
-    /// managers allocate unique values, so conflicts arise only briefly when updates are reordered.
-    #[cfg(feature = "unstable")]
-    pub(crate) fn failures(&self) -> Vec<DataPlaneFailure> {
-        let mut failures = self.report().failures.clone();
-        failures.retain(|failure| failure.object != FailedObject::Description);
-        failures
     }
 
     /// Subscribes to changes in the endpoints or the assignment.

@@ -144,7 +144,7 @@ fn a_balancer_that_cannot_be_programmed_is_logged_and_gets_all_tasks_once_it_can
     expect_backends(&cluster.client, cluster.nodes[1].addr, 1);
     cluster.scale(0, web, 2);
     expect_backends(&cluster.client, cluster.nodes[1].addr, 2);
-    assert_eq!(cluster.nodes[1].handle.data_plane_failures(), []);
+    assert_eq!(cluster.nodes[1].data_plane_failures(), [""; 0]);
 }
 
 /// S973. Another program has a link with the name of the network's tunnel, so no peer gets an FDB entry.
