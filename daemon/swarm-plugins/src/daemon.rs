@@ -138,7 +138,7 @@ impl Daemon {
     }
 
     /// Writes the note as a symlink, which is created atomically together with its content. The
-    /// format is described in the `swarm-docker` README.
+    /// format is described in `docs/handbook/scripts.md`.
     fn write_note(&self, key: &Key) -> io::Result<()> {
         let mut directory = self.socket.clone().into_os_string();
         directory.push(".detach");

@@ -48,7 +48,7 @@ pub struct Description {
 }
 
 impl Description {
-    pub(crate) const DEFAULT_VXLAN_PORT: u16 = 4789;
+    pub(crate) const DEFAULT_VXLAN_PORT: u16 = overlay_core::VXLAN_PORT;
 }
 
 impl Default for Description {

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The standard VXLAN port (RFC 7348).
-const DEFAULT_DATA_PATH_PORT: u16 = 4789;
+const DEFAULT_DATA_PATH_PORT: u16 = overlay_core::VXLAN_PORT;
 
 /// Checks both `port`, which the kernel's VXLAN devices use, and `port + 1`, which the user-space data plane uses.
 pub(crate) fn check_data_path_port(config: &NodeConfig, port: u16) -> Result<(), RequestError> {

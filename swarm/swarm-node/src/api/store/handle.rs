@@ -78,7 +78,8 @@ impl Store {
 
     /// Like [`list`](Self::list), but answers at once with the last content that this node has seen. That
     /// works without a leader, even after a restart, but may lack a write that has just been acknowledged.
-    /// It never goes back behind a revision that this node has shown.
+    /// It goes back to an older revision only after a recovery, or if a manager's host crashes before a write
+    /// has reached its disk.
     ///
     /// # Errors
     /// Also `Unavailable` until the node has heard from a leader, if it has just joined or changed its role, or
