@@ -19,6 +19,7 @@ mod access;
 mod addresses;
 mod admission;
 mod assignments;
+mod attachment_supervisor;
 mod attachments;
 mod audit;
 mod clocks;

@@ -176,6 +176,18 @@ fn a_node_gets_few_spares_and_only_in_its_own_networks() {
 }
 
 #[test]
+fn a_node_asks_for_nothing_once_its_spares_are_complete() {
+    let (mut world, _) = swarm("10.9.0.0/24");
+    let workloads = [world.attach_request("box", "app")];
+    world.attach(world.nodes[1], workloads[0].clone()).unwrap();
+    sync(&mut world, 1, &workloads);
+
+    let known = known(&world, 1);
+    let changes = plan(&mut Grants::default(), Instant::now(), &known, &workloads);
+    assert_eq!(changes, []);
+}
+
+#[test]
 fn reservations_stay_while_a_new_manager_has_not_described_itself() {
     let (mut world, _) = swarm("10.9.0.0/24");
     attach(&mut world, 1, "stopped");
