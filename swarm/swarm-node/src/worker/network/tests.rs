@@ -5,7 +5,7 @@ use serde_json::json;
 use swarm_io::addresses::{MappedAddr, NodeAddresses};
 use swarm_state::{NetworkId, ServiceId, worker::PeerState};
 
-use super::{discovery::Discovery, *};
+use super::{discovery::Discovery, record_summary::RecordSummary, *};
 use crate::config::NodeConfig;
 
 /// A worker that knows all gossip keys can publish records with any key.
@@ -177,6 +177,41 @@ fn a_saved_endpoint_counts_until_a_record_replaces_it_or_its_node_is_back() {
         assert!(!swarm.network.forget_saved_endpoints(&[swarm.node].into()));
         assert_eq!(swarm.network.is_ready(swarm.web), has_record);
     }
+}
+
+/// Otherwise a second restart would lose the endpoints of a node that is still away.
+#[test]
+fn a_saved_endpoint_is_saved_again() {
+    let swarm = Swarm::new();
+    let saved = vec![SavedEndpoint {
+        node: swarm.node,
+        workload: swarm.web,
+        network: swarm.ingress,
+        is_ready: true,
+        discovery: Discovery::Hidden,
+    }];
+
+    swarm.network.set_saved_endpoints(saved.clone());
+
+    assert_eq!(swarm.network.endpoints_to_save(), saved);
+}
+
+#[test]
+fn a_summary_is_received_only_with_all_of_its_records_and_the_newest_one() {
+    let swarm = Swarm::new();
+
+    // Summaries leave out the ingress network.
+    let mut assignment = swarm.assignment();
+    Arc::make_mut(&mut assignment.networks[0]).ingress = false;
+    swarm.network.set_assignment(&Arc::new(assignment));
+    swarm.receive(vec![record(swarm.web, swarm.node, swarm.ingress)]);
+
+    let is_received = |count, version| {
+        RecordSummary(count, version).is_received(&swarm.network, swarm.node, swarm.web)
+    };
+    assert!(is_received(1, 1));
+    assert!(!is_received(2, 1), "a record is missing");
+    assert!(!is_received(1, 2), "the record is outdated");
 }
 
 #[test]

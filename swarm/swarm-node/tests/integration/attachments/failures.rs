@@ -113,6 +113,20 @@ fn a_new_namespace_at_the_path_of_a_former_one_is_not_adopted() {
     assert_eq!(stranger.links(), set([]));
 }
 
+#[test(namespaces)]
+fn the_successor_of_a_container_that_was_never_detached_gets_its_mac_address() {
+    let cluster = Cluster::with_app(0);
+    let mac = "02:00:00:00:00:07".parse().unwrap();
+
+    // They all exist at first, so that none gets the path of its predecessor's namespace.
+    for container in ["first", "second", "third"].map(Container::new) {
+        let mut options = container.options("app");
+        options.mac = Some(mac);
+        cluster.attach(0, options);
+        assert_eq!(cluster.node(0).attachments().len(), 1);
+    }
+}
+
 #[test(slow, namespaces)]
 fn the_successor_of_a_container_gets_its_address_and_its_port() {
     let cluster = Cluster::with_app(1);
