@@ -217,3 +217,53 @@ fn version_of(route: &Route) -> IpVersion {
 
 /// More routes of one group than anybody writes by hand.
 const MAX_COPIES: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use overlay_linux::link::LinkGroup;
+
+    use super::*;
+    use crate::model::link_names::name;
+
+    /// With equal metrics, a lookup in the main table could send the reply through the other uplink.
+    #[test]
+    fn replies_use_the_original_default_route_only_if_no_other_uplink_is_as_good() {
+        for (other_metric, is_used) in [(99, false), (100, false), (101, true)] {
+            let mut routes = RoutesByLink::default();
+            add_default(&mut routes, 2, &["192.0.2.1", "192.0.2.2"], 100);
+            add_default(&mut routes, 3, &["198.51.100.1"], other_metric);
+
+            let uplink = routes.uplink(&interface(2), &routes.0[&2]);
+            assert_eq!(!uplink.lookups.is_empty(), is_used, "{other_metric}");
+        }
+    }
+
+    fn add_default(routes: &mut RoutesByLink, link: u32, routers: &[&str], metric: u32) {
+        let next_hops = routers.iter().map(|router| NextHop {
+            link,
+            via: router.parse().ok(),
+            onlink: false,
+            is_encapsulated: false,
+        });
+        routes.add(RouteEntry {
+            route: &Route::on_link("0.0.0.0/0".parse().unwrap(), name("eth0")),
+            metric,
+            next_hops: &next_hops.collect::<Vec<_>>(),
+        });
+    }
+
+    fn interface(index: u32) -> Interface {
+        Interface {
+            index,
+            name: name("eth0"),
+            group: LinkGroup::default(),
+            kind: "device".to_owned(),
+            mac: None,
+            mtu: 1500,
+            up: true,
+            addresses: BTreeSet::new(),
+            master: None,
+            lower: None,
+        }
+    }
+}

@@ -140,7 +140,10 @@ fn long_lists_ban_and_admit_clients() {
 #[test(slow, namespaces, programs("nft", "iptables-nft"))]
 fn the_rule_of_a_note_lifts_no_ban() {
     let site = Site::new();
-    site.set_rules("iptables-nft -A INPUT -s 192.0.2.99 -j DROP; iptables-nft -A INPUT -p tcp --dport 8081 -j DROP");
+    site.set_rules(
+        "iptables-nft -A INPUT -s 192.0.2.99 -j DROP
+        iptables-nft -A INPUT -d 192.0.2.10 -p tcp --dport 8081 -j DROP",
+    );
 
     wait_until("the closed port is reported", TIMEOUT, || {
         !site.notes().is_empty()
