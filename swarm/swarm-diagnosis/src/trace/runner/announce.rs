@@ -168,3 +168,32 @@ fn overlay_addresses(node: &LocalNode, namespace: Option<TaskId>) -> BTreeSet<Ip
 const MAX_DURATION: Duration = Duration::from_secs(20);
 /// Conntrack remembers a UDP flow for 30 s, and a program that continued it would open no connection.
 const UDP_RELEASE_DELAY: Duration = Duration::from_secs(35);
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::RecvTimeoutError;
+
+    use super::*;
+
+    #[test]
+    fn a_value_is_held_for_its_delay_after_the_trace_has_ended() {
+        let announcements = Announcements::default();
+        let [prompt, delayed] = [Duration::ZERO, UDP_RELEASE_DELAY].map(|delay| {
+            // The receiver is disconnected when the sender is dropped.
+            let (sender, receiver) = mpsc::channel::<()>();
+            announcements.hold(1, Weak::new(), sender, delay).unwrap();
+            receiver
+        });
+
+        drop(announcements);
+
+        assert_eq!(
+            prompt.recv_timeout(MAX_DURATION / 2),
+            Err(RecvTimeoutError::Disconnected)
+        );
+        assert_eq!(
+            delayed.recv_timeout(Duration::from_millis(200)),
+            Err(RecvTimeoutError::Timeout)
+        );
+    }
+}
