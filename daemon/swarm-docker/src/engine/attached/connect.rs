@@ -317,3 +317,17 @@ async fn disconnect(
         .await
         .map(drop)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A lookup may need the leader, without which these containers still have to start.
+    #[test]
+    fn the_modes_of_the_engine_are_not_looked_up_as_networks() {
+        for term in ["", "default", "bridge", "host", "none", "container:web"] {
+            assert!(is_mode(term), "{term:?}");
+        }
+        assert!(!is_mode("app"));
+    }
+}
