@@ -74,14 +74,24 @@ fn only_neighbouring_versions_run_together() {
 
 #[test(slow, root)]
 fn the_data_directory_and_the_backup_of_version_0_3_still_work() {
+    expect_recording_to_work(3);
+}
+
+#[test(slow, root)]
+fn the_data_directory_and_the_backup_of_version_0_4_still_work() {
+    expect_recording_to_work(4);
+}
+
+fn expect_recording_to_work(minor: u8) {
     let host = Site::new().add_machine("host", &[]);
-    let recording = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/fixtures/0.3/manager.tar.gz"
+    let recording = format!(
+        "{}/tests/fixtures/0.{minor}/manager.tar.gz",
+        env!("CARGO_MANIFEST_DIR")
     );
-    if env::var_os("RECORD_FIXTURES").is_some() {
+    let is_current = minor.to_string() == env!("CARGO_PKG_VERSION_MINOR");
+    if is_current && env::var_os("RECORD_FIXTURES").is_some() {
         record(&host);
-        fs::copy(host.path("/root/manager.tar.gz"), recording).unwrap();
+        fs::copy(host.path("/root/manager.tar.gz"), &recording).unwrap();
     }
 
     fs::copy(recording, host.path("/root/manager.tar.gz")).unwrap();
@@ -91,9 +101,11 @@ fn the_data_directory_and_the_backup_of_version_0_3_still_work() {
     host.eventually(REQUEST);
     host.sh("swarm-bin swarm leave --force");
 
-    run(&host, 5);
+    let too_new = minor + 2;
+    run(&host, too_new);
     let error = host.run("swarm-bin restore backup").expect_error();
-    assert!(error.contains("too old for version 0.5.0"), "{error}");
+    let reason = format!("too old for version 0.{too_new}.0");
+    assert!(error.contains(&reason), "{error}");
 
     host.stop("daemon", "TERM");
     host.start_daemon();

@@ -123,11 +123,20 @@ mod tests {
 
     #[test]
     fn the_export_of_version_0_3_loses_no_field() {
-        let bytes = fs::read(concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/tests/fixtures/0.3/swarm.export"
-        ))
-        .unwrap();
+        assert_export_is_kept("0.3");
+    }
+
+    #[test]
+    fn the_export_of_version_0_4_loses_no_field() {
+        assert_export_is_kept("0.4");
+    }
+
+    fn assert_export_is_kept(version: &str) {
+        let path = format!(
+            "{}/tests/fixtures/{version}/swarm.export",
+            env!("CARGO_MANIFEST_DIR")
+        );
+        let bytes = fs::read(path).unwrap();
         let recorded: Value = serde_json::from_slice(&parse(&bytes).unwrap().1).unwrap();
         assert_eq!(difference(&decode(&bytes).unwrap(), &recorded), None);
     }

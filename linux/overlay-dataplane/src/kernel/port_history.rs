@@ -235,6 +235,22 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_version_0_4_is_loaded() {
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.4");
+        let mut history = PortHistory::new(&fixtures);
+        history.load(Instant::now(), ServedPorts::default());
+
+        let ssh = PortKey::new(Protocol::Tcp, 22);
+        let dns = PortKey::new(Protocol::Udp, 53);
+        let web = PortKey::new(Protocol::Tcp, 8080);
+        assert_eq!(history.ports, [ssh, dns, web].into());
+
+        let claims: BTreeSet<_> = history.claims.keys().copied().collect();
+        let resolver = IpAddr::from([127, 0, 0, 53]);
+        assert_eq!(claims, [(ssh, EVERYWHERE), (dns, resolver)].into());
+    }
+
+    #[test]
     fn damaged_lines_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
         let text = "80 tcp\n\n99999 tcp\n81\n82 quic\n83 udp nowhere\n";

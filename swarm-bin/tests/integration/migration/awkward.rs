@@ -85,6 +85,8 @@ fn set_live_restore(machine: &Machine, is_on: bool) {
 pub const EXPORT_BACK: &str = "swarm-bin migrate export back.export --node ssh://node02";
 const FIXTURE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/../daemon/swarm-client/tests/fixtures/0.3/swarm.export"
+    "/../daemon/swarm-client/tests/fixtures/0.",
+    env!("CARGO_PKG_VERSION_MINOR"),
+    "/swarm.export"
 );
 pub const EXPORT: &str = "swarm-bin -H unix:///run/docker.sock migrate export swarm.export --node ssh://root@node02/run/docker.sock";

@@ -5,7 +5,10 @@
 //!
 //! `swarm-bin/tests/fixtures/README.md` says how to record the samples again.
 
-use std::{env, fs};
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -22,11 +25,17 @@ use super::{
 
 #[test]
 fn the_messages_of_version_0_3_lose_no_field() {
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/fixtures/0.3/messages.txt"
-    );
-    let samples = fs::read_to_string(path).unwrap();
+    assert_messages_are_kept("0.3");
+}
+
+#[test]
+fn the_messages_of_version_0_4_lose_no_field() {
+    assert_messages_are_kept("0.4");
+}
+
+fn assert_messages_are_kept(version: &str) {
+    let path = fixtures(version).join("messages.txt");
+    let samples = fs::read_to_string(&path).unwrap();
     assert!(samples.lines().count() > 50);
 
     let mut recording = String::new();
@@ -50,21 +59,21 @@ fn the_messages_of_version_0_3_lose_no_field() {
         };
 
         let written: Value = serde_json::from_slice(&written).unwrap();
-        if is_recording() {
+        if is_recording(version) {
             recording += &format!("{kind} {written}\n");
         } else {
             assert_contains(kind, &written, &serde_json::from_str(json).unwrap());
         }
     }
 
-    if is_recording() {
+    if is_recording(version) {
         fs::write(path, recording).unwrap();
     }
 }
 
 #[test]
 fn every_operation_and_message_has_a_sample() {
-    let samples = include_str!("../../tests/fixtures/0.3/messages.txt");
+    let samples = fs::read_to_string(fixtures(CURRENT_VERSION).join("messages.txt")).unwrap();
     for (context, names) in [
         (r#""operation":"#, variants::<Operation>()),
         (r#""request":"#, variants::<Request>()),
@@ -102,58 +111,76 @@ fn variants<T: DeserializeOwned>() -> Vec<String> {
 
 #[test]
 fn the_assignment_of_version_0_3_loses_no_field() {
-    assert_file_is_kept::<Assignment>("assignment.json");
+    assert_file_is_kept::<Assignment>("0.3", "assignment.json");
+}
+
+#[test]
+fn the_assignment_of_version_0_4_loses_no_field() {
+    assert_file_is_kept::<Assignment>("0.4", "assignment.json");
 }
 
 #[test]
 fn the_declarations_of_version_0_3_lose_no_field() {
-    assert_file_is_kept::<crate::model::AttachableObjects>("declarations.json");
+    assert_file_is_kept::<crate::model::AttachableObjects>("0.3", "declarations.json");
+}
+
+/// The folder with the samples of a minor version, which is laid out like a data directory.
+pub(crate) fn fixtures(version: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/fixtures")
+        .join(version)
 }
 
 /// Checks that `T` reads this file of a data directory, and loses none of its fields.
-pub(crate) fn assert_file_is_kept<T: DeserializeOwned + Serialize>(name: &str) {
-    let path = format!("{}/tests/fixtures/0.3/{name}", env!("CARGO_MANIFEST_DIR"));
+pub(crate) fn assert_file_is_kept<T: DeserializeOwned + Serialize>(version: &str, name: &str) {
+    let path = fixtures(version).join(name);
     let json = fs::read_to_string(&path).unwrap();
     let written: Value = serde_json::from_slice(&rewrite::<T>(&json)).unwrap();
 
-    if is_recording() {
+    if is_recording(version) {
         // Other tests may be reading the file.
-        let draft = format!("{path}.draft");
+        let draft = path.with_extension("draft");
         fs::write(&draft, format!("{written}\n")).unwrap();
-        files::sync::rename(draft.as_ref(), path.as_ref()).unwrap();
+        files::sync::rename(&draft, &path).unwrap();
     } else {
         assert_contains(name, &written, &serde_json::from_str(&json).unwrap());
     }
 }
 
-fn is_recording() -> bool {
-    env::var_os("RECORD_FIXTURES").is_some()
+/// The samples of earlier versions are never written.
+fn is_recording(version: &str) -> bool {
+    version == CURRENT_VERSION && env::var_os("RECORD_FIXTURES").is_some()
 }
 
 /// Checks that `T` reads the JSON samples of this kind of gossip payload, and loses none of their fields.
-pub(crate) fn assert_gossip_is_kept<T: DeserializeOwned + Serialize>(kind: &str) {
-    for json in gossip_samples(kind) {
+pub(crate) fn assert_gossip_is_kept<T: DeserializeOwned + Serialize>(version: &str, kind: &str) {
+    for json in &gossip_samples(version, kind) {
         let written = serde_json::from_slice(&rewrite::<T>(json)).unwrap();
         assert_contains(kind, &written, &serde_json::from_str(json).unwrap());
     }
 }
 
 /// The values of a gossip table whose samples are in hex.
-pub(crate) fn binary_gossip(table: &str) -> Vec<Vec<u8>> {
-    let parse = |hex: &str| {
+pub(crate) fn binary_gossip(version: &str, table: &str) -> Vec<Vec<u8>> {
+    let parse = |hex: String| {
         let pairs = (0..hex.len()).step_by(2).map(|at| &hex[at..at + 2]);
         pairs
             .map(|pair| u8::from_str_radix(pair, 16).unwrap())
             .collect()
     };
-    gossip_samples(table).into_iter().map(parse).collect()
+    gossip_samples(version, table)
+        .into_iter()
+        .map(parse)
+        .collect()
 }
 
-fn gossip_samples(kind: &str) -> Vec<&'static str> {
-    let samples: Vec<_> = include_str!("../../tests/fixtures/0.3/gossip.txt")
+fn gossip_samples(version: &str, kind: &str) -> Vec<String> {
+    let text = fs::read_to_string(fixtures(version).join("gossip.txt")).unwrap();
+    let samples: Vec<_> = text
         .lines()
         .map(|line| line.split_once(' ').unwrap_or((line, "")))
-        .filter_map(|(name, sample)| (name == kind).then_some(sample))
+        .filter(|(name, _)| *name == kind)
+        .map(|(_, sample)| sample.to_owned())
         .collect();
     assert!(!samples.is_empty(), "no samples of {kind}");
     samples
@@ -180,3 +207,5 @@ fn assert_contains(path: &str, written: &Value, sample: &Value) {
         _ => assert_eq!(written, sample, "{path}"),
     }
 }
+
+const CURRENT_VERSION: &str = concat!("0.", env!("CARGO_PKG_VERSION_MINOR"));

@@ -144,14 +144,14 @@ mod tests {
     use std::fs;
 
     use super::*;
+    use crate::rpc::samples::fixtures;
 
     #[test]
     #[tokio::main(flavor = "current_thread")]
     async fn the_file_of_version_0_3_is_loaded_and_changes_are_appended_to_it() {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("declarations.json");
-        fs::copy(fixtures.join("declarations.json"), &path).unwrap();
+        fs::copy(fixtures("0.3").join("declarations.json"), &path).unwrap();
         let mut expected: AttachableObjects = files::sync::load(&path).unwrap().unwrap();
         expected.workloads.clear();
 
@@ -168,5 +168,16 @@ mod tests {
 
         assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 2);
         assert_eq!(Declarations::new(dir.path()).to_objects().await, expected);
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_file_of_version_0_4_is_loaded_with_its_changes() {
+        // The changes in this sample lead to the content of the older one.
+        let expected = Declarations::new(&fixtures("0.3")).to_objects().await;
+        assert_eq!((expected.networks.len(), expected.services.len()), (1, 1));
+
+        let loaded = Declarations::new(&fixtures("0.4")).to_objects().await;
+        assert_eq!(loaded, expected);
     }
 }

@@ -272,11 +272,22 @@ mod tests {
     use swarm_state::{object::Reservation, spec::AccessPolicy};
 
     use super::*;
+    use crate::rpc::samples::fixtures;
 
     #[test]
     #[tokio::main(flavor = "current_thread")]
     async fn the_files_of_version_0_3_are_loaded() {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
+        assert_samples_are_loaded("0.3").await;
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_files_of_version_0_4_are_loaded() {
+        assert_samples_are_loaded("0.4").await;
+    }
+
+    async fn assert_samples_are_loaded(version: &str) {
+        let fixtures = fixtures(version);
         let assignment = load_any(&fixtures).await.unwrap().unwrap();
         assert_eq!(assignment.tasks[0].service_name, "job");
         assert_eq!(assignment.own_attachments().next().unwrap().name, "db");
@@ -444,8 +455,7 @@ mod tests {
     }
 
     async fn sample() -> Assignment {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
-        load_any(&fixtures).await.unwrap().unwrap()
+        load_any(&fixtures("0.3")).await.unwrap().unwrap()
     }
 
     async fn save_and_read(

@@ -284,7 +284,19 @@ mod tests {
 
     #[test]
     fn the_record_of_version_0_3_is_loaded() {
-        let dir = TaskDir::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.3"));
+        assert_sample_is_loaded("0.3");
+    }
+
+    #[test]
+    fn the_record_of_version_0_4_is_loaded() {
+        assert_sample_is_loaded("0.4");
+    }
+
+    fn assert_sample_is_loaded(version: &str) {
+        let dir = TaskDir::new(format!(
+            "{}/tests/fixtures/{version}",
+            env!("CARGO_MANIFEST_DIR")
+        ));
         let container: Container = dir.load(CONTAINER_FILE).unwrap().unwrap();
 
         assert_eq!(container.stop_signal, "SIGQUIT");

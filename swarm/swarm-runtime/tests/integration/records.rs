@@ -15,7 +15,18 @@ use tokio::{
 #[test]
 #[tokio::main(flavor = "current_thread")]
 async fn the_files_of_version_0_3_are_loaded() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3/tasks");
+    assert_samples_are_loaded("0.3").await;
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn the_files_of_version_0_4_are_loaded() {
+    assert_samples_are_loaded("0.4").await;
+}
+
+async fn assert_samples_are_loaded(version: &str) {
+    let root =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{version}/tasks"));
     let task = "6s0v70ddw3p5iu0y8kkbc7qsa";
     let runtime = ProcessRuntime::new(root.clone());
     assert_eq!(runtime.ended().await, [task]);

@@ -354,18 +354,32 @@ mod tests {
     #[test]
     #[tokio::main(flavor = "current_thread")]
     async fn the_record_of_version_0_3_is_loaded() {
-        let records = Workers::new(Path::new(FIXTURES));
-        let (loaded, is_complete) = records.load().await;
+        let record = load_sample("0.3").await;
+        assert_eq!(record.request, Some(Request::Restart));
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_record_of_version_0_4_is_loaded() {
+        let record = load_sample("0.4").await;
+        assert_eq!(record.request, Some(Request::StopAgain));
+        assert_eq!(record.former_endpoints, record.endpoints);
+    }
+
+    /// Also checks what the samples of all versions have in common.
+    async fn load_sample(version: &str) -> Record {
+        let records = Workers::new(&Path::new(FIXTURES).join(version));
+        let (mut loaded, is_complete) = records.load().await;
         assert!(is_complete);
 
-        let record = &loaded[0];
+        let record = loaded.remove(0);
         assert!(record.has_pause());
         assert_eq!(record.container, CONTAINER);
         assert_eq!(record.endpoints[0].network.name, "app");
         assert_eq!(record.endpoints[0].aliases, ["www"]);
         assert_eq!(record.engine_endpoints["local"].aliases, ["site"]);
-        assert_eq!(record.request, Some(Request::Restart));
         assert_eq!(record.stopped_after.as_ref(), Some(&record.requested_after));
+        record
     }
 
     #[test]
@@ -391,7 +405,7 @@ mod tests {
     #[test]
     #[tokio::main(flavor = "current_thread")]
     async fn the_latest_records_without_a_container_can_be_taken_up_again() {
-        let mut record = Workers::new(Path::new(FIXTURES)).load().await.0.remove(0);
+        let mut record = load_sample("0.4").await;
         let data_dir = tempfile::tempdir().unwrap();
         let workers = Workers::new(data_dir.path());
         workers.delete(&record).await.unwrap();
@@ -409,7 +423,7 @@ mod tests {
         );
     }
 
-    const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.3");
+    const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
     const KEY: &str = "3f9c1e7a52b4";
     const CONTAINER: &str = "8d1b6f0c4e2a97355c0de7a1b3f49c6e2d8a70b15f3e9c4d6a2b8e0f7c1d5a93";
 }

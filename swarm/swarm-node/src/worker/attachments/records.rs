@@ -335,12 +335,14 @@ fn file(dir: &Path, id: TaskId) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{AttachOptions, HostPort, rpc::samples::assert_file_is_kept};
+    use crate::{
+        AttachOptions, HostPort,
+        rpc::samples::{assert_file_is_kept, fixtures},
+    };
 
     #[test]
     fn a_failed_write_leaves_no_draft() {
-        let samples =
-            Records::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3"));
+        let samples = Records::new(&fixtures("0.3"));
         let id = samples.ids().unwrap()[0];
         let record = samples.load(id).unwrap().unwrap();
 
@@ -355,16 +357,29 @@ mod tests {
 
     #[test]
     fn the_void_grants_of_version_0_3_are_loaded() {
-        assert_file_is_kept::<VoidGrants>("void-grants.json");
+        assert_file_is_kept::<VoidGrants>("0.3", "void-grants.json");
+    }
+
+    #[test]
+    fn the_void_grants_of_version_0_4_are_loaded() {
+        assert_file_is_kept::<VoidGrants>("0.4", "void-grants.json");
     }
 
     #[test]
     fn a_record_of_version_0_3_is_loaded() {
-        let records =
-            Records::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3"));
+        assert_sample_is_loaded("0.3");
+    }
+
+    #[test]
+    fn a_record_of_version_0_4_is_loaded() {
+        assert_sample_is_loaded("0.4");
+    }
+
+    fn assert_sample_is_loaded(version: &str) {
+        let records = Records::new(&fixtures(version));
         let id = records.ids().unwrap()[0];
         let status = records.load(id).unwrap().unwrap().status;
-        assert_file_is_kept::<Record>(&format!("attachments/{id}.json"));
+        assert_file_is_kept::<Record>(version, &format!("attachments/{id}.json"));
 
         let mut options = AttachOptions::namespace("db", "/run/netns/db", "app")
             .alias("postgres")

@@ -225,6 +225,15 @@ mod tests {
 
     #[test]
     fn the_records_of_version_0_3_keep_their_meaning() {
+        assert_records_keep_their_meaning("0.3");
+    }
+
+    #[test]
+    fn the_records_of_version_0_4_keep_their_meaning() {
+        assert_records_keep_their_meaning("0.4");
+    }
+
+    fn assert_records_keep_their_meaning(version: &str) {
         let ports = [
             (80, Protocol::Tcp),
             (8080, Protocol::Tcp),
@@ -233,7 +242,7 @@ mod tests {
         let ports = ports.map(|(number, protocol)| TaskPort { number, protocol });
         let meanings = [BTreeSet::new(), ports.into()];
 
-        let samples = binary_gossip(TABLE);
+        let samples = binary_gossip(version, TABLE);
         assert_eq!(
             Vec::from_iter(samples.iter().map(|sample| decode(sample))),
             meanings

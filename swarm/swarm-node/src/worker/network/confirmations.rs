@@ -507,6 +507,11 @@ mod tests {
 
     #[test]
     fn the_messages_of_version_0_3_lose_no_field() {
-        assert_gossip_is_kept::<Message>("PhaseMessage");
+        assert_gossip_is_kept::<Message>("0.3", "PhaseMessage");
+    }
+
+    #[test]
+    fn the_messages_of_version_0_4_lose_no_field() {
+        assert_gossip_is_kept::<Message>("0.4", "PhaseMessage");
     }
 }

@@ -647,12 +647,21 @@ mod tests {
 
     #[test]
     fn the_records_of_version_0_3_keep_their_meaning() {
+        assert_records_keep_their_meaning("0.3");
+    }
+
+    #[test]
+    fn the_records_of_version_0_4_keep_their_meaning() {
+        assert_records_keep_their_meaning("0.4");
+    }
+
+    fn assert_records_keep_their_meaning(version: &str) {
         let meanings = [
             Discovery::Hidden,
             Discovery::of_container(None),
             Discovery::of_container(Some("3f4e8a1b09cd77")),
         ];
-        let samples = binary_gossip(TABLE);
+        let samples = binary_gossip(version, TABLE);
         assert_eq!(samples, meanings.map(Discovery::to_bytes));
 
         for (sample, meaning) in samples.iter().zip(meanings) {

@@ -301,6 +301,11 @@ mod tests {
 
     #[test]
     fn the_port_probes_of_version_0_3_lose_no_field() {
-        assert_gossip_is_kept::<port_probes::Message>("PortProbe");
+        assert_gossip_is_kept::<port_probes::Message>("0.3", "PortProbe");
+    }
+
+    #[test]
+    fn the_port_probes_of_version_0_4_lose_no_field() {
+        assert_gossip_is_kept::<port_probes::Message>("0.4", "PortProbe");
     }
 }

@@ -144,6 +144,11 @@ mod tests {
 
     #[test]
     fn the_reports_of_version_0_3_lose_no_field() {
-        assert_gossip_is_kept::<ReportMessage>("HostReport");
+        assert_gossip_is_kept::<ReportMessage>("0.3", "HostReport");
+    }
+
+    #[test]
+    fn the_reports_of_version_0_4_lose_no_field() {
+        assert_gossip_is_kept::<ReportMessage>("0.4", "HostReport");
     }
 }

@@ -145,6 +145,11 @@ mod tests {
 
     #[test]
     fn the_profiles_of_version_0_3_lose_no_field() {
-        assert_gossip_is_kept::<HostProfile>(TABLE);
+        assert_gossip_is_kept::<HostProfile>("0.3", TABLE);
+    }
+
+    #[test]
+    fn the_profiles_of_version_0_4_lose_no_field() {
+        assert_gossip_is_kept::<HostProfile>("0.4", TABLE);
     }
 }

@@ -173,14 +173,24 @@ const RECORDS_TIMEOUT: Duration = Duration::from_secs(2);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::samples::assert_file_is_kept;
+    use crate::rpc::samples::{assert_file_is_kept, fixtures};
 
     #[test]
     fn the_file_of_version_0_3_is_loaded() {
-        assert_file_is_kept::<Saved>("endpoints.json");
+        assert_sample_is_loaded("0.3");
+    }
 
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
-        let saved: Saved = files::sync::load(&file(&fixtures).path).unwrap().unwrap();
+    #[test]
+    fn the_file_of_version_0_4_is_loaded() {
+        assert_sample_is_loaded("0.4");
+    }
+
+    fn assert_sample_is_loaded(version: &str) {
+        assert_file_is_kept::<Saved>(version, "endpoints.json");
+
+        let saved: Saved = files::sync::load(&file(&fixtures(version)).path)
+            .unwrap()
+            .unwrap();
         assert_eq!(
             saved
                 .endpoints
@@ -194,8 +204,7 @@ mod tests {
     #[test]
     #[tokio::main(flavor = "current_thread")]
     async fn changed_endpoints_are_appended_once() {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
-        let sample = file(&fixtures);
+        let sample = file(&fixtures("0.3"));
         let first = sample.load().await.unwrap().unwrap();
         let mut second = sample.load().await.unwrap().unwrap();
         second.endpoints.remove(0);

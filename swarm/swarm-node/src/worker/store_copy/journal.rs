@@ -206,13 +206,23 @@ mod tests {
     use swarm_state::store::Entry;
 
     use super::*;
+    use crate::rpc::samples::fixtures;
 
     #[test]
     #[tokio::main(flavor = "current_thread")]
     async fn the_file_of_version_0_3_is_loaded() {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
+        assert_sample_is_loaded("0.3").await;
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_file_of_version_0_4_is_loaded() {
+        assert_sample_is_loaded("0.4").await;
+    }
+
+    async fn assert_sample_is_loaded(version: &str) {
         let node = "0000000000000000000000004".parse().unwrap();
-        let store = Journal::new(&fixtures, node).load().await.unwrap();
+        let store = Journal::new(&fixtures(version), node).load().await.unwrap();
 
         assert_eq!(store.revision(), 3);
         assert_eq!(store.get("a").unwrap().value, b"hi"[..].into());

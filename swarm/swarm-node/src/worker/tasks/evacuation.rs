@@ -304,11 +304,22 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rpc::samples::fixtures;
 
     #[test]
     #[tokio::main(flavor = "current_thread")]
     async fn the_interrupted_tasks_of_version_0_3_are_loaded() {
-        let config = NodeConfig::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.3"));
+        assert_sample_is_loaded("0.3").await;
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_interrupted_tasks_of_version_0_4_are_loaded() {
+        assert_sample_is_loaded("0.4").await;
+    }
+
+    async fn assert_sample_is_loaded(version: &str) {
+        let config = NodeConfig::new(fixtures(version));
         let task = "6s0v70ddw3p5iu0y8kkbc7qsa".parse().unwrap();
         assert_eq!(load_interrupted(&config).await, BTreeSet::from([task]));
     }
