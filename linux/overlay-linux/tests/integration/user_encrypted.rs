@@ -281,13 +281,30 @@ fn a_network_that_cannot_be_encrypted_forwards_nothing() {
     world.a.network.as_mut().unwrap().keys = Some(active_key_is_missing);
     assert!(world.a.apply().is_err());
 
+    assert_forwards_nothing(&world);
+}
+
+#[test(namespaces)]
+fn a_running_network_stops_when_its_new_keys_are_invalid() {
+    let mut world = encrypted(Algorithm::Aes128Gcm);
+    ping(&world.a.task, world.b.addrs[0], 56);
+
+    let active_key_is_missing = keys(Algorithm::Aes128Gcm, 3, &[2]);
+    world.a.network.as_mut().unwrap().keys = Some(active_key_is_missing);
+    assert!(world.a.apply().is_err());
+
+    assert_forwards_nothing(&world);
+    assert!(world.a.apply().is_err(), "the failure is reported again");
+}
+
+fn assert_forwards_nothing(world: &World) {
     let socket = world
         .a
         .task
         .run(|| UdpSocket::bind("0.0.0.0:0"))
         .unwrap()
         .unwrap();
-    let frames = capture(&world, 0, || {
+    let frames = capture(world, 0, || {
         socket
             .send_to(&SECRET.repeat(20), (world.b.addrs[0], 999))
             .unwrap();
