@@ -16,6 +16,7 @@
 //! reach each other.
 
 mod engine;
+mod load;
 
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -185,6 +186,19 @@ impl Machine {
     pub fn start_daemon(&self) {
         self.start("daemon", "swarm-bin daemon");
         self.eventually("swarm-bin info");
+    }
+
+    /// Hides the current `swarm-bin` behind another build, until [`upgrade_daemon`](Self::upgrade_daemon).
+    pub fn install_until_upgrade(&self, program: &Path) {
+        fs::copy(program, self.path("/run/before")).unwrap();
+        self.sh("mount --bind /run/before /usr/local/bin/swarm-bin");
+    }
+
+    /// Restarts the daemon with the current `swarm-bin`.
+    pub fn upgrade_daemon(&self) {
+        self.sh("test ! -e /run/before || umount --lazy /usr/local/bin/swarm-bin");
+        self.stop("daemon", "TERM");
+        self.start_daemon();
     }
 
     /// Creates or replaces a file of the machine, and its folders.

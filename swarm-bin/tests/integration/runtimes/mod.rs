@@ -14,7 +14,7 @@ use test_harness::wait_until;
 use crate::machine::{Machine, Site};
 
 /// A web server that answers with the variable `NAME` and the client's address.
-const SERVER: &str = "httpd -f -p 0.0.0.0:80 -h /var/lib/www";
+pub const SERVER: &str = "httpd -f -p 0.0.0.0:80 -h /var/lib/www";
 
 /// Two machines with a runtime, and one without.
 struct Hosts {
@@ -144,7 +144,7 @@ impl Hosts {
 /// Waits until 20 requests in a row succeed and get exactly these answers. `busybox` is the command
 /// that runs busybox in the client.
 #[track_caller]
-fn expect_answers(host: &Machine, busybox: &str, url: &str, answers: &[impl AsRef<str>]) {
+pub fn expect_answers(host: &Machine, busybox: &str, url: &str, answers: &[impl AsRef<str>]) {
     let expected: BTreeSet<&str> = answers.iter().map(AsRef::as_ref).collect();
     let script =
         format!("{busybox} sh -ec 'for i in $(seq 20); do timeout 5 wget -qO- {url}; done'");

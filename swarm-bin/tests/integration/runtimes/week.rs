@@ -84,8 +84,7 @@ impl Week {
 
         for node in &week.nodes {
             if let Some(before) = std::env::var_os("SWARM_BIN_BEFORE") {
-                std::fs::copy(before, node.path("/run/before")).unwrap();
-                node.sh("mount --bind /run/before /usr/local/bin/swarm-bin");
+                node.install_until_upgrade(before.as_ref());
             }
             node.start_daemon();
         }
@@ -117,9 +116,7 @@ impl Week {
 
     fn upgrade(&mut self) {
         for node in &self.nodes {
-            node.sh("test ! -e /run/before || umount --lazy /usr/local/bin/swarm-bin");
-            node.stop("daemon", "TERM");
-            node.start_daemon();
+            node.upgrade_daemon();
         }
     }
 
@@ -130,15 +127,15 @@ impl Week {
         host1.sh(&format!(
             "podman run -d --name user --network app -e NAME=user busybox {SERVER}"
         ));
-        start_load(host1, "podman exec user", "http://web http://shop");
+        host1.start_load("podman exec user", "http://web http://shop");
         let ports = format!("http://{0}:8080 http://{0}:8081", host1.addr);
-        start_load(&self.client, "busybox", &ports);
+        self.client.start_load("busybox", &ports);
 
         action(self);
         self.expect_all_members();
 
-        finish_load(&self.nodes[0]);
-        finish_load(&self.client);
+        self.nodes[0].finish_load();
+        self.client.finish_load();
         self.nodes[0].sh("podman rm -f -t 0 user");
     }
 
@@ -168,9 +165,9 @@ impl Week {
             .map(|&node| format!("http://web-{}", self.nodes[node].name));
         let urls = urls.collect::<Vec<_>>().join(" ");
 
-        start_load(&self.nodes[0], "podman exec web-host1", &urls);
+        self.nodes[0].start_load("podman exec web-host1", &urls);
         action(self);
-        finish_load(&self.nodes[0]);
+        self.nodes[0].finish_load();
     }
 
     /// Afterwards nothing runs on the node until [`start_services`](Self::start_services).
@@ -299,40 +296,6 @@ fn start_nomad(node: &Machine) {
         "unshare --mount --propagation unchanged sh -ec \
          'mount --make-rprivate /sys; umount /sys/fs/cgroup; exec nomad agent -config /etc/nomad.d'",
     );
-}
-
-/// Requests the URLs in a loop until [`finish_load`]. `busybox` is the command that runs busybox in
-/// the client.
-fn start_load(machine: &Machine, busybox: &str, urls: &str) {
-    let requests = format!(
-        "for url in {urls}; do timeout 30 wget -qO- $url || echo FAILED $url $(date); sleep 0.02; done"
-    );
-    machine.write(
-        "/run/load.sh",
-        &format!(
-            "while test -e /run/load.sh; do
-                 {busybox} sh -c 'for round in 1 2 3 4 5; do {requests}; done' || echo FAILED to run
-             done
-             echo finished"
-        ),
-    );
-    machine.sh("rm -f /var/log/load.log");
-    machine.start("load", "sh /run/load.sh");
-    machine.eventually("grep -q answers /var/log/load.log");
-}
-
-#[track_caller]
-fn finish_load(machine: &Machine) {
-    machine.sh("rm /run/load.sh");
-    machine.eventually_within(TIMEOUT, "grep -q -x finished /var/log/load.log");
-
-    let log = machine.sh("cat /var/log/load.log");
-    println!("{} requests succeeded", log.matches("answers").count());
-    let others: Vec<&str> = log
-        .lines()
-        .filter(|line| !line.contains("answers"))
-        .collect();
-    assert!(!log.contains("FAILED"), "{}: {others:#?}", machine.name);
 }
 
 const MANAGER: usize = 2;

@@ -1,5 +1,7 @@
 //! Nodes with an earlier version are upgraded one after the other. `dev/scripts/upgrade`
-//! builds that version and runs this test.
+//! builds that version and runs these tests.
+
+mod containers;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -161,10 +163,14 @@ fn expect_answers_of_all_nodes(cluster: &Cluster, node: usize, script: &str) {
     });
 }
 
+fn earlier_version() -> PathBuf {
+    let path = std::env::var_os("SWARM_BIN_BEFORE").expect("the path of the earlier version");
+    PathBuf::from(path)
+}
+
 fn start_nodes_of_earlier_version(count: usize) -> Cluster {
-    let before = std::env::var_os("SWARM_BIN_BEFORE").expect("the path of the earlier version");
     let mut session = UserSession::start(User::Root);
-    session.program = PathBuf::from(before);
+    session.program = earlier_version();
     let description = session
         .swarm_bin(&format!(
             "demo --bare --keep --engine none --json --nodes {count}"
