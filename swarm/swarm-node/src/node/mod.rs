@@ -63,6 +63,7 @@ mod transition;
 #[cfg(feature = "unstable")]
 mod unlock;
 
+use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
@@ -101,14 +102,13 @@ use crate::{config::NodeConfig, errors, launch::Launch, state_file::Shown, worke
 /// refer to the same node, which stops when the last one is dropped.
 ///
 /// Its calls log in the caller's span. Run them in [`NodeConfig::span`] to attribute their events to the node.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct RawNode {
     inner: Arc<Inner>,
     /// `None` in the handles of the node's own tasks, which must not keep it running.
     _owner: Option<Arc<Owner>>,
 }
 
-#[derive(Debug)]
 struct Inner {
     config: NodeConfig,
     tasks: Spawner,
@@ -131,6 +131,15 @@ struct Inner {
     #[cfg(feature = "unstable")]
     gateway: gateway::GatewayChoice,
     findings: LatestFindings,
+}
+
+/// Every handle of the stable API contains a node, so this leaves out its internal state.
+impl fmt::Debug for RawNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RawNode")
+            .field("data_dir", &self.config().data_dir)
+            .finish_non_exhaustive()
+    }
 }
 
 impl RawNode {

@@ -23,6 +23,15 @@ async fn the_guides_test_also_runs_on_several_threads() {
 }
 
 #[tokio::test]
+async fn the_debug_output_of_a_node_leaves_out_its_internal_state() {
+    let dir = tempdir().unwrap();
+    let node = with_timeout(start(&dir, 1)).await;
+
+    let text = format!("{node:?}");
+    assert!(text.contains("host1") && text.len() < 500, "{text}");
+}
+
+#[tokio::test]
 async fn test_nodes_have_no_findings_and_refuse_what_needs_the_kernel() {
     with_timeout(async {
         let (_dir, [manager, worker]) = cluster([Role::Manager, Role::Worker]).await;
