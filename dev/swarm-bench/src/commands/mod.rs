@@ -26,7 +26,7 @@ use crate::swarms::{SwarmReport, run_with_swarms};
 /// dev/scripts/runtimes and the images of dev/scripts/images. A wrong response ends the benchmark.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
-Rows, which docs/benchmarks/commands.md describes:
+Rows:
   SCENARIO/OPERATION/SIZE   the CPU time of swarm-bin, dockerd and containerd on both machines
   …/docker                  the same in Docker's swarm mode
   …/vs_docker               divided by its result in the same round

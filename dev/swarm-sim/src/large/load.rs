@@ -38,7 +38,7 @@ impl Load {
     }
 }
 
-// These are fitted to real daemons; see docs/benchmarks/nodes.md.
+// These are fitted to the real daemons of `swarm-bench nodes`.
 
 /// A wake-up, TLS and a system call.
 const PER_MESSAGE: Duration = Duration::from_micros(80);
