@@ -9,6 +9,7 @@ mod links;
 mod nat;
 mod random_faults;
 mod reboots;
+mod stalls;
 mod tasks;
 mod trace;
 

@@ -618,7 +618,7 @@ fn wait_for_backends(cluster: &Cluster, source: &str, service: &str, count: usiz
     });
 }
 
-fn wait_for_client(cluster: &Cluster, source: &str, destination: &str) {
+pub(super) fn wait_for_client(cluster: &Cluster, source: &str, destination: &str) {
     wait_for_command(
         cluster,
         source,

@@ -239,6 +239,9 @@ pub(crate) enum Tap {
 pub(crate) struct Sighting {
     /// The number of intact copies, including retransmissions. Zero means that all were corrupt.
     pub(crate) count: u8,
+    /// Whether this is an echo that came after the client had repeated its SYN or reset the flow.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_late: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) header: Option<Header>,
 }

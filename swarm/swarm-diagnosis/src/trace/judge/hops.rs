@@ -26,7 +26,7 @@ pub(super) struct Journey<'a> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Fate {
     Completed,
-    /// The reply arrived, but after the client had given up.
+    /// The packet or its reply was still on its way when the client gave up or tried again.
     Late,
     /// The indexes of the last stop that saw the packet, and of the first that is known not to have.
     Lost(usize, usize),
@@ -45,6 +45,7 @@ pub(super) struct Stop<'a> {
     /// The number of intact copies, or `None` if this stop could not be observed.
     pub(super) count: Option<u8>,
     pub(super) is_corrupt: bool,
+    is_late: bool,
     pub(super) header: Option<&'a Header>,
 }
 
@@ -157,6 +158,11 @@ impl<'a> Journey<'a> {
         else {
             return Fate::Lost(0, 1);
         };
+
+        // The trace itself may be the reason why a late echo got no further.
+        if credible.iter().any(|stop| stop.is_late) {
+            return Fate::Late;
+        }
 
         // A UDP server need not respond to a datagram that it does not understand.
         let may_be_ignored = protocol == Protocol::Udp && self.kind == PacketKind::Opening;
@@ -326,6 +332,7 @@ fn stops<'a>(
             recording,
             count,
             is_corrupt: sighting.is_some_and(|sighting| sighting.count == 0),
+            is_late: sighting.is_some_and(|sighting| sighting.is_late),
             header: sighting.and_then(|sighting| sighting.header.as_ref()),
         });
     }

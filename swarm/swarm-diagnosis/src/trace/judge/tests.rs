@@ -120,6 +120,25 @@ fn a_handshake_that_needed_a_second_syn_is_a_loss_but_a_slow_one_is_not() {
 }
 
 #[test]
+fn a_late_echo_is_no_loss_wherever_it_vanishes() {
+    for seen in 1..10 {
+        let mut evidence = healthy();
+        lose_after(&mut evidence, PacketKind::FullSizeEcho, seen);
+
+        let inspections = evidence.inspections.values_mut();
+        for (_, recording) in inspections.flat_map(|inspection| &mut inspection.recordings) {
+            for ((packet, _), sighting) in &mut recording.sightings {
+                sighting.is_late = packet.kind == PacketKind::FullSizeEcho;
+            }
+        }
+
+        let step = evidence.judge().pop().unwrap();
+        assert_eq!(step.outcome, Outcome::Warning, "{step:?}");
+        assert!(step.observed.contains("1 arrived after"), "{step:?}");
+    }
+}
+
+#[test]
 fn a_node_that_does_not_answer_matters_only_if_its_backend_fails() {
     let mut evidence = healthy();
     evidence.inspections.remove(&node('b'));
@@ -342,6 +361,7 @@ fn record(evidence: &mut Evidence, port: u16, kind: PacketKind, seen: usize) {
             key,
             Sighting {
                 count: 1,
+                is_late: false,
                 header: None,
             },
         )));

@@ -277,11 +277,13 @@ impl<'a> Flow<'a> {
             self.settle(id.kind, self.answered());
         }
 
-        // Echoes take their sequence numbers from the SYN-ACK, so they can only be sent now.
+        // Echoes take their sequence numbers from the SYN-ACK, so they can only be sent now. If it is late, the SYN
+        // has been repeated, and conntrack may reject them until that one is answered too.
         if packet.has_flag(packet::SYN)
             && self.syn_ack.replace(bytes.to_vec()).is_none()
             && self.flows.has_echoes
             && !self.is_real
+            && self.answered().is_prompt()
         {
             for (kind, len) in self.echoes(20, packet.mss()) {
                 let result = packet.send_echo(Direction::Request, len);

@@ -1,7 +1,7 @@
 //! Records which packets of a trace pass a namespace, and answers the echoes that arrive there.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io, iter,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     thread::{self, JoinHandle},
@@ -19,7 +19,7 @@ use swarm_state::TaskId;
 use super::{
     announce::Announcements,
     decrypt::{TunnelKeys, datagrams},
-    packet::Packet,
+    packet::{Packet, RST, SYN},
     transport,
 };
 use crate::{
@@ -50,6 +50,10 @@ struct Recorder {
     flows: Flows,
     is_host: bool,
     sightings: BTreeMap<(PacketId, Tap), Sighting>,
+    /// The client ports of the flows that have sent an echo.
+    echoing: BTreeSet<u16>,
+    /// Those of them that have sent a SYN or a reset since.
+    interrupted: BTreeSet<u16>,
     device_names: BTreeMap<u32, Option<String>>,
     cannot_echo: bool,
 }
@@ -103,6 +107,8 @@ impl Watches {
             flows,
             is_host: namespace.is_none(),
             sightings: BTreeMap::new(),
+            echoing: BTreeSet::new(),
+            interrupted: BTreeSet::new(),
             device_names: BTreeMap::new(),
             cannot_echo: false,
         };
@@ -242,6 +248,7 @@ impl Recorder {
         is_tunnel_corrupt: bool,
     ) -> Option<()> {
         let packet = inner.unwrap_or(outer);
+        self.note_interruption(&packet);
         let id = packet.identify(&self.flows)?;
 
         // Packets without an interface come from the capture at the socket layer.
@@ -275,6 +282,7 @@ impl Recorder {
         let device = captured.interface.and_then(|index| self.device_name(index));
         let sighting = self.sightings.entry((id, tap)).or_insert_with(|| Sighting {
             count: 0,
+            is_late: id.kind != PacketKind::Opening && self.interrupted.contains(&id.port),
             header: Some(Header {
                 from: outer.from,
                 to: outer.to,
@@ -305,6 +313,20 @@ impl Recorder {
             self.cannot_echo |= !matches!(error.raw_os_error(), Some(libc::EPERM | libc::ENOBUFS));
         }
         Some(())
+    }
+
+    /// The socket of a half-open flow repeats its SYN after a second, and the flow ends with a reset. After
+    /// either, conntrack may forget the flow and reject the echoes that are still on their way.
+    fn note_interruption(&mut self, packet: &Packet<'_>) {
+        let port = packet.from.port();
+        let id = packet.identify(&self.flows);
+
+        if id.is_some_and(|id| id.direction == Direction::Request && id.kind != PacketKind::Opening)
+        {
+            self.echoing.insert(port);
+        } else if packet.has_flag(SYN | RST) && self.echoing.contains(&port) {
+            self.interrupted.insert(port);
+        }
     }
 
     fn device_name(&mut self, index: u32) -> Option<String> {
