@@ -4,18 +4,20 @@
 //! idle data plane. Since the kernel sends notifications for most changes, a host is read only
 //! after a notification, and occasionally to catch the few sysctls that change silently.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use overlay_linux::notifications::SettingChanges;
 use tokio::time::Instant;
 
-use crate::pace::Pace;
+use crate::{kernel::steering, pace::Pace};
 
 /// Tracks what has happened in the host's namespace since it was last read.
 #[derive(Debug)]
 pub(crate) struct CheckSchedule {
     /// `None` if subscribing failed, in which case every check reads the kernel.
     settings: Option<SettingChanges>,
+    /// The load of `br_netfilter` that the last check saw.
+    bridge_netfilter: Option<u64>,
     next_read: Instant,
     /// When the time that the last read took will have been paid off.
     affordable: Instant,
@@ -25,6 +27,7 @@ impl CheckSchedule {
     pub(crate) fn new() -> Self {
         Self {
             settings: SettingChanges::open().ok(),
+            bridge_netfilter: steering::bridge_netfilter(),
             next_read: Instant::now(),
             affordable: Instant::now(),
         }
@@ -33,6 +36,12 @@ impl CheckSchedule {
     /// Whether the host's namespace is due to be read. Workload namespaces are not considered.
     pub(crate) fn is_due(&mut self) -> bool {
         self.note_foreign_changes();
+
+        // Loading this module is silent too, but it cuts off user-space networks on a bridge until the rules follow.
+        let load = steering::bridge_netfilter();
+        if mem::replace(&mut self.bridge_netfilter, load) != load {
+            self.read_soon();
+        }
         self.next_read <= Instant::now()
     }
 

@@ -59,7 +59,7 @@ pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
 }
 
 /// Returns `None` unless `br_netfilter` is present. The number changes when the module is loaded anew.
-pub(super) fn bridge_netfilter() -> Option<u64> {
+pub(crate) fn bridge_netfilter() -> Option<u64> {
     let is_present = Path::new("/proc/sys/net/bridge").exists();
 
     // A module that is built in has no directory, and cannot be unloaded.
