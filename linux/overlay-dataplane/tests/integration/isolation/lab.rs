@@ -45,7 +45,7 @@ use crate::{
 pub(super) struct Setup {
     pub(super) rp_filter: u8,
     pub(super) has_bridge_netfilter: bool,
-    /// Whether node 0 has a forward chain with the policy `drop`.
+    /// Whether node 0 has a forward chain with the policy `drop`, in which the published ports are open.
     pub(super) has_firewall: bool,
     pub(super) vxlan_port: u16,
     pub(super) has_ipv6_tunnels: bool,
@@ -389,6 +389,7 @@ fn add_engine(cluster: &Cluster, setup: Setup) -> Arc<NetNs> {
             host,
             "nft 'table inet firewall { chain forward { type filter hook forward priority 0; policy drop
                iifname backend0 accept; iifname { eth1, lan2 } oifname { eth1, lan2, backend0 } accept
+               ct status dnat meta l4proto { tcp, udp } ct original proto-dst 8000-8099 accept
              }; }'",
         );
     }
