@@ -86,7 +86,8 @@ impl Swarm {
 
     pub fn wait_for_update(&self, service: &Service) {
         let name = &service.name;
-        wait_until(&format!("{name} is updated"), TIMEOUT, || {
+        let what = format!("{name} is updated at {}", self.socket);
+        wait_until(&what, TIMEOUT, || {
             self.get(&format!("/services/{name}"))["UpdateStatus"]["State"] == "completed"
         });
     }
