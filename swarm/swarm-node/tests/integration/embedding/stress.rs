@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use overlay_lab::Lab;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use swarm_node::{AttachOptions, Error, ErrorKind, Id, Node, Role, store::outbox_prefix};
-use test_harness::{scaled, wait_until};
+use test_harness::{scaled, wait_until, wait_until_stable};
 use tokio::time::{sleep, timeout};
 
 use super::{Machine, Sandbox, TIMEOUT};
@@ -68,6 +68,8 @@ struct Round {
     /// The latest call of each client that has not ended.
     clients: Mutex<BTreeMap<String, &'static str>>,
     successful_calls: Mutex<BTreeSet<&'static str>>,
+    /// The latest error of each kind of call.
+    errors: Mutex<BTreeMap<&'static str, String>>,
 }
 
 fn stress(seed: u64, disturbances: impl IntoIterator<Item = Disturbance>) {
@@ -309,7 +311,11 @@ impl Client {
         };
         match &result {
             Ok(_) => drop(self.round.successful_calls.lock().unwrap().insert(name)),
-            Err(error) => assert_ne!(error.kind(), ErrorKind::Internal, "{name}: {error}"),
+            Err(error) => {
+                assert_ne!(error.kind(), ErrorKind::Internal, "{name}: {error}");
+                let mut errors = self.round.errors.lock().unwrap();
+                errors.insert(name, error.to_string());
+            }
         }
         result.ok()
     }
@@ -321,16 +327,20 @@ impl Client {
 
 impl Round {
     fn wait_until_busy(&self) {
-        wait_until(
-            "the clients have made all kinds of changes",
-            TIMEOUT,
-            || {
-                let successful = self.successful_calls.lock().unwrap();
-                ["attach", "detach", "drain", "put", "delete"]
-                    .iter()
-                    .all(|call| successful.contains(call))
-            },
-        );
+        wait_until_stable("the clients make all kinds of changes", TIMEOUT, 1, || {
+            let successful = self.successful_calls.lock().unwrap();
+            let mut missing = vec!["attach", "detach", "drain", "put", "delete"];
+            missing.retain(|call| !successful.contains(call));
+            if missing.is_empty() {
+                return Ok(());
+            }
+
+            let errors = self.errors.lock().unwrap();
+            let clients = self.clients.lock().unwrap();
+            Err(format!(
+                "no success of {missing:?}; errors: {errors:#?}; clients: {clients:#?}"
+            ))
+        });
     }
 
     fn end(&self) {
