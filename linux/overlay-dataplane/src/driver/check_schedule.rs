@@ -16,7 +16,7 @@ use crate::{kernel::steering, pace::Pace};
 pub(crate) struct CheckSchedule {
     /// `None` if subscribing failed, in which case every check reads the kernel.
     settings: Option<SettingChanges>,
-    /// The load of `br_netfilter` that the last check saw.
+    /// Identifies the instance of `br_netfilter` that was loaded at the last check, if any.
     bridge_netfilter: Option<u64>,
     next_read: Instant,
     /// When the time that the last read took will have been paid off.
@@ -37,7 +37,7 @@ impl CheckSchedule {
     pub(crate) fn is_due(&mut self) -> bool {
         self.note_foreign_changes();
 
-        // Loading this module is silent too, but it cuts off user-space networks on a bridge until the rules follow.
+        // Loading `br_netfilter` sends no notification, but cuts off user-space networks on a bridge until we add rules.
         let load = steering::bridge_netfilter();
         if mem::replace(&mut self.bridge_netfilter, load) != load {
             self.read_soon();

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::common::User;
 
-/// Starts a trace, and pauses the daemon for a little longer than a flow lives once the probes arrive.
+/// Starts a trace, waits for its first echo, and then pauses the daemon for a little longer than a flow's timeout.
 const TRACE_WITH_A_STALL: &str = r#"
 import os, signal, socket, subprocess, sys, time
 

@@ -277,8 +277,8 @@ impl<'a> Flow<'a> {
             self.settle(id.kind, self.answered());
         }
 
-        // Echoes take their sequence numbers from the SYN-ACK, so they can only be sent now. If it is late, the SYN
-        // has been repeated, and conntrack may reject them until that one is answered too.
+        // Echoes take their sequence numbers from the SYN-ACK, so they can only be sent now. After a late SYN-ACK
+        // we send none, because the socket has retransmitted its SYN by then and conntrack may reject them.
         if packet.has_flag(packet::SYN)
             && self.syn_ack.replace(bytes.to_vec()).is_none()
             && self.flows.has_echoes
