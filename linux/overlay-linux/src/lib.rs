@@ -39,7 +39,7 @@
 //! | [`userspace`] | the user-space data plane: plain or encrypted overlays without VXLAN devices |
 //! | [`keeper`] | sockets that stay open while an application restarts |
 //! | [`userns`] | user namespaces, for running without root |
-//! | [`resolv_conf`] | the settings of the DNS resolver |
+//! | [`resolv_conf`], [`hosts_file`] | the settings of the resolver |
 //! | [`untrusted_file`] | files that a container controls |
 //! | [`mount`] | a task's mounts and hostname |
 //! | [`process`] | process handles that are safe against PID reuse |
@@ -63,6 +63,7 @@ pub mod conntrack;
 pub mod enter;
 pub mod fast_path;
 pub mod firewall;
+pub mod hosts_file;
 pub mod ipsec;
 pub mod keeper;
 mod kernel_version;

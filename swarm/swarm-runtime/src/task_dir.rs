@@ -11,6 +11,7 @@ use std::{
     time::SystemTime,
 };
 
+use overlay_linux::hosts_file;
 use serde::{Serialize, de::DeserializeOwned};
 use swarm_io::files::{self, LoadError};
 
@@ -23,16 +24,6 @@ use crate::{
 
 /// First argument of a task's shim. The second one is the task's directory.
 pub(crate) const SHIM_COMMAND: &str = "task-shim";
-
-/// The lines with which Docker begins every `/etc/hosts`.
-const STANDARD_HOSTS: &str = "\
-127.0.0.1\tlocalhost
-::1\tlocalhost ip6-localhost ip6-loopback
-fe00::0\tip6-localnet
-ff00::0\tip6-mcastprefix
-ff02::1\tip6-allnodes
-ff02::2\tip6-allrouters
-";
 
 /// `<data dir>/tasks/<task id>`.
 #[derive(Clone, Debug)]
@@ -97,7 +88,7 @@ impl TaskDir {
         let hostname = format!("{}\n", launch.hostname);
         write(&self.0.join("hostname"), hostname.as_bytes())?;
 
-        let mut hosts = String::from(STANDARD_HOSTS);
+        let mut hosts = String::from(hosts_file::STANDARD_LINES);
         for line in &launch.hosts {
             hosts.push_str(line);
             hosts.push('\n');

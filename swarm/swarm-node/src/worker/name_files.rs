@@ -2,6 +2,7 @@
 //! namespace.
 
 use overlay_dataplane::dns;
+use overlay_linux::{hosts_file, resolv_conf};
 use swarm_diagnosis::trace::runner::NameFiles;
 use swarm_state::TaskId;
 
@@ -10,16 +11,14 @@ use super::{cluster::ClusterWatch, network::NodeNetwork, tasks};
 /// Returns the files for a task or an attachment. Does blocking I/O.
 pub(super) fn name_files(cluster: &ClusterWatch, network: &NodeNetwork, id: TaskId) -> NameFiles {
     if let Some(mut files) = tasks::name_files(cluster, network, id) {
-        files.hosts.insert_str(0, LOCALHOST);
+        files.hosts.insert_str(0, hosts_file::STANDARD_LINES);
         return files;
     }
 
     let settings = network.data_plane.settings(id.as_str());
     let server = settings.map_or(dns::SERVER_ADDR.into(), |settings| settings.dns_server);
     NameFiles {
-        resolv_conf: format!("nameserver {server}\noptions ndots:0\n"),
-        hosts: LOCALHOST.to_owned(),
+        resolv_conf: resolv_conf::for_workload(&[server], &[], &[]),
+        hosts: hosts_file::STANDARD_LINES.to_owned(),
     }
 }
-
-const LOCALHOST: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";

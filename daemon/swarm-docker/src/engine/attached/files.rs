@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use overlay_linux::hosts_file;
 use overlay_linux::resolv_conf::for_workload;
 use overlay_linux::untrusted_file::{self, overwrite};
 use swarm_io::files;
@@ -127,14 +128,7 @@ fn hosts(
     defaults: &NameDefaults,
 ) -> String {
     let settings = record.settings();
-    let mut content = String::from(
-        "127.0.0.1\tlocalhost\n\
-         ::1\tlocalhost ip6-localhost ip6-loopback\n\
-         fe00::0\tip6-localnet\n\
-         ff00::0\tip6-mcastprefix\n\
-         ff02::1\tip6-allnodes\n\
-         ff02::2\tip6-allrouters\n",
-    );
+    let mut content = String::from(hosts_file::STANDARD_LINES);
 
     // `--add-host NAME:host-gateway` means the engine's configured address, or else our gateway.
     let mut gateways = defaults.host_gateway.clone();

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use overlay_core::MacAddr;
+use overlay_linux::resolv_conf;
 use serde::{Deserialize, Serialize};
 use swarm_state::{NetworkId, TaskId};
 
@@ -77,7 +78,7 @@ impl AttachmentStatus {
     /// Returns the contents to write to the workload's `/etc/resolv.conf`.
     #[must_use]
     pub fn resolv_conf(&self) -> String {
-        format!("nameserver {}\noptions ndots:0\n", self.dns_server)
+        resolv_conf::for_workload(&[self.dns_server], &[], &[])
     }
 
     /// Whether this is the attachment of the owner in the network with this name or id.
