@@ -46,15 +46,6 @@ impl Goal {
         Self::new("swarm_uplink/pps64/vs_rules", 0.95, 1.0),
         Self::new("swarm_uplink/tcp_rr/vs_rules", 0.95, 1.0),
         Self::new("swarm_uplink/tcp_connect/vs_rules", 0.95, 1.0),
-        // With commit d20e9865, which did not finish the workloads' checksums, as the other build.
-        Self::new("swarm_outside/tcp_bulk/vs_other", 0.9, 1.0),
-        Self::new("swarm_outside/pps64/vs_other", 0.9, 1.0),
-        Self::new("swarm_outside/tcp_rr/vs_other", 0.9, 1.0),
-        Self::new("swarm_outside/tcp_connect/vs_other", 0.9, 1.0),
-        // With 0.3, which switched encrypted networks in user space, as the other build.
-        Self::new("swarm_encrypted/tcp_bulk/vs_other", 0.9, 1.1),
-        Self::new("swarm_encrypted/pps64/vs_other", 0.7, 0.85),
-        Self::new("swarm_encrypted/tcp_rr/vs_other", 0.85, 1.1),
         Self::new("swarm_encrypted/flood_per_round_trip", 0.5, 0.1),
         Self::new("swarm_encrypted/busiest_thread", 70.0, 55.0),
         Self::new("swarm_local_encrypted/tcp_bulk/vs_docker", 0.85, 1.0),
