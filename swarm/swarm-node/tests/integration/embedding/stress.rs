@@ -117,7 +117,7 @@ fn switch_role(manager: &Host, host: &Host) {
     });
 }
 
-/// Every workload can attach and has an address of its own, and every node's write reaches the manager's watch.
+/// Every workload can attach, has an address of its own and can drain, and every node's write reaches the manager's watch.
 fn assert_everything_works(hosts: &[Host]) {
     let mut addresses = BTreeSet::new();
     for host in hosts {
@@ -128,6 +128,12 @@ fn assert_everything_works(hosts: &[Host]) {
                 async move { node.attach(options).await }
             });
             assert!(addresses.insert(attached.addresses[0]), "{addresses:?}");
+
+            let drained = host.call("drain", async move |_| {
+                attached.set_ready(true).await?;
+                attached.drain(Duration::MAX).await
+            });
+            drained.unwrap();
         }
 
         let key = format!("{}last", outbox_prefix(host.id));
@@ -326,10 +332,11 @@ impl Client {
 }
 
 impl Round {
+    /// Does not wait for a `drain`, which only succeeds if it is faster than the competing client.
     fn wait_until_busy(&self) {
         wait_until_stable("the clients make all kinds of changes", TIMEOUT, 1, || {
             let successful = self.successful_calls.lock().unwrap();
-            let mut missing = vec!["attach", "detach", "drain", "put", "delete"];
+            let mut missing = vec!["attach", "detach", "put", "delete"];
             missing.retain(|call| !successful.contains(call));
             if missing.is_empty() {
                 return Ok(());
