@@ -45,6 +45,7 @@ mod audit;
 mod client_names;
 mod command;
 mod constraint;
+mod demand;
 pub mod election;
 pub mod epochs;
 mod history;

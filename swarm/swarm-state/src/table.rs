@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::demand::Demand;
 use crate::object::{AttachmentGrant, Config, Network, Node, Secret, Service, Task};
 use crate::spec::{FixedAddresses, PolicyDefault, Protocol};
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
@@ -49,6 +50,8 @@ pub(crate) enum Key {
     LongNames(NodeId),
     /// Tasks that should run and have no node.
     Unassigned,
+    /// What a service asks for.
+    Demand(Demand),
 }
 
 /// Objects that can be found by their keys.
@@ -160,6 +163,19 @@ impl<I: Ord, T> Table<I, T> {
     /// Returns the services and nodes affected since the last call.
     pub(crate) fn take_affected(&mut self) -> BTreeSet<Affected> {
         std::mem::take(&mut self.affected)
+    }
+}
+
+impl Table<ServiceId, Service> {
+    /// Each distinct demand, with the number of services that have it.
+    pub(crate) fn demands(&self) -> impl Iterator<Item = (Demand, usize)> {
+        let keys = self.index.range(Key::Demand(Demand::default())..);
+        keys.map_while(|(key, _)| {
+            let Key::Demand(demand) = key else {
+                return None;
+            };
+            Some((*demand, self.count(key)))
+        })
     }
 }
 
@@ -448,7 +464,10 @@ impl Indexed for Network {
 
 impl Indexed for Service {
     fn keys(&self) -> Vec<Key> {
-        let mut keys = vec![Key::Name(self.spec.name.clone())];
+        let mut keys = vec![
+            Key::Name(self.spec.name.clone()),
+            Key::Demand(Demand::of(&self.spec)),
+        ];
 
         for port in &self.endpoint.ports {
             keys.push(Key::Port(port.protocol(), port.published_port));

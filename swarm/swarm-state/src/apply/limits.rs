@@ -9,7 +9,8 @@ use ipnet::IpNet;
 use serde::Serialize;
 
 use super::invalid_argument;
-use crate::spec::{ServiceMode, ServiceSpec, SwarmSpec};
+use crate::demand::Demand;
+use crate::spec::{ServiceSpec, SwarmSpec};
 use crate::{NetworkId, Operation, RequestError, ServiceId, State};
 
 /// An upper bound on a quantity.
@@ -75,14 +76,8 @@ impl State {
     ) -> Result<(), RequestError> {
         let tasks = self.amount(id, spec, |spec| self.wanted_tasks(spec));
         SERVICE_TASKS.check("the service", tasks)?;
-        SWARM_TASKS.check(
-            "the swarm",
-            self.total(id, tasks, |spec| self.wanted_tasks(spec)),
-        )?;
-
-        let addresses = self.amount(id, spec, |spec| self.wanted_addresses(spec));
-        let addresses = self.total(id, addresses, |spec| self.wanted_addresses(spec));
-        SWARM_ADDRESSES.check("the swarm", addresses)
+        SWARM_TASKS.check("the swarm", self.total_demand(id, spec, Demand::tasks))?;
+        SWARM_ADDRESSES.check("the swarm", self.total_demand(id, spec, Demand::addresses))
     }
 
     fn check_service_limits(&self, id: ServiceId, spec: &ServiceSpec) -> Result<(), RequestError> {
@@ -115,11 +110,9 @@ impl State {
         if bytes.after < MIB {
             return Ok(());
         }
-        check(
-            &SWARM_SIZE,
-            "the swarm",
-            self.total(id, bytes, |spec| self.task_bytes(spec)),
-        )
+        let others = self.services.values().filter(|service| service.id != id);
+        let others = others.map(|service| self.task_bytes(&service.spec));
+        check(&SWARM_SIZE, "the swarm", bytes.plus(others))
     }
 
     fn check_growth_limit(&self, id: NetworkId, subnet: &str) -> Result<(), RequestError> {
@@ -158,37 +151,26 @@ impl State {
         }
     }
 
-    /// Adds the other services to the amount of one.
-    fn total(&self, id: ServiceId, own: Amount, measure: impl Fn(&ServiceSpec) -> u64) -> Amount {
-        let others = self
-            .services
-            .values()
-            .filter(|service| service.id != id)
-            .map(|service| measure(&service.spec))
-            .fold(0, u64::saturating_add);
+    /// Measures the demands of all services, before and after one of them gets this specification.
+    fn total_demand(
+        &self,
+        id: ServiceId,
+        spec: &ServiceSpec,
+        measure: fn(Demand, usize) -> u64,
+    ) -> Amount {
+        let nodes = self.nodes.len();
+        let replaced = self.service(id).map(|known| Demand::of(&known.spec));
+        let others = self.services.demands().map(|(demand, count)| {
+            let count = count - usize::from(replaced == Some(demand));
+            measure(demand, nodes).saturating_mul(count as u64)
+        });
 
-        // A sum that saturates must not hide the growth.
-        let others = others.min(u64::MAX / 2);
-        Amount {
-            before: others.saturating_add(own.before),
-            after: others.saturating_add(own.after),
-        }
+        self.amount(id, spec, |spec| measure(Demand::of(spec), nodes))
+            .plus(others)
     }
 
-    /// A job keeps its completed tasks, so all of them count, however few run at a time.
     fn wanted_tasks(&self, spec: &ServiceSpec) -> u64 {
-        match &spec.mode {
-            ServiceMode::Replicated(mode) => mode.replicas.unwrap_or(1),
-            ServiceMode::ReplicatedJob(mode) => {
-                mode.total_completions.or(mode.max_concurrent).unwrap_or(1)
-            }
-            ServiceMode::Global(_) | ServiceMode::GlobalJob(_) => self.nodes.len() as u64,
-        }
-    }
-
-    fn wanted_addresses(&self, spec: &ServiceSpec) -> u64 {
-        let networks = spec.task_networks().len() as u64;
-        self.wanted_tasks(spec).saturating_mul(networks)
+        Demand::of(spec).tasks(self.nodes.len())
     }
 
     /// The size of the service's specification and of its networks, times its tasks.
@@ -248,6 +230,16 @@ impl Amount {
         Self {
             before: before as u64,
             after: after as u64,
+        }
+    }
+
+    /// Adds the amounts of the objects that the request leaves as they are.
+    fn plus(self, others: impl Iterator<Item = u64>) -> Self {
+        // A sum that saturates must not hide the growth.
+        let others = others.fold(0, u64::saturating_add).min(u64::MAX / 2);
+        Self {
+            before: others.saturating_add(self.before),
+            after: others.saturating_add(self.after),
         }
     }
 

@@ -49,6 +49,26 @@ fn services_below_their_own_limits_count_together() {
 }
 
 #[test]
+fn the_swarms_total_follows_updates_removals_and_global_services() {
+    let mut world = World::new(2);
+    let ids = ["a", "b", "c", "d", "e"].map(|name| world.create_service(web(name, 39_999, 0, &[])));
+    let mut global = service(1, &[]);
+    global["Name"] = "global".into();
+    global["Mode"] = json!({"Global": {}});
+    world.create_service(global);
+
+    // There is room for three more tasks. The service's present ones must count only once.
+    let too_many = update(&world, ids[0], |spec| spec.mode = replicated(40_003));
+    assert_eq!(exceeded_limit(&world, &too_many), Some(200_000));
+    world.update_service(ids[0], |spec| spec.mode = replicated(40_002));
+
+    let another = create(&mut world, &service(1, &[]));
+    assert_eq!(exceeded_limit(&world, &another), Some(200_000));
+    world.ok(Operation::RemoveService { id: ids[1] });
+    assert_eq!(exceeded_limit(&world, &another), None);
+}
+
+#[test]
 fn networks_multiply_the_tasks() {
     let mut world = World::new(1);
     world.create_network(json!({"Name": "net"}));
@@ -209,6 +229,10 @@ fn exceeded_limit(world: &World, operation: &Operation) -> Option<u64> {
 
 fn service(replicas: u64, networks: &[&str]) -> Value {
     serde_json::from_str(&web("web", replicas, 0, networks)).unwrap()
+}
+
+fn replicated(replicas: u64) -> ServiceMode {
+    serde_json::from_value(json!({"Replicated": {"Replicas": replicas}})).unwrap()
 }
 
 fn create(world: &mut World, spec: &Value) -> Operation {
