@@ -144,3 +144,54 @@ pub(crate) fn name(text: &str) -> LinkName {
 pub(crate) const MAX_INTERFACES: usize = 0xfff;
 const PORT_SUFFIX: &str = "-u";
 const DIGITS: &str = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, process::Command};
+
+    use super::*;
+
+    #[test]
+    fn the_package_keeps_networkd_and_udev_away_from_exactly_our_links() {
+        let netns = NetNs::current().unwrap();
+        let tunnels = [Vni::new(4097).unwrap(), Vni::MAX].map(tunnel_name);
+        let mut ours = vec![
+            name(GATEWAY_BRIDGE),
+            name(ECHO_DEVICE),
+            name(FAST_PATH_ANCHOR),
+            gateway_link_name(&netns),
+            interface_link_name(&netns, &interface_name(0)),
+            interface_link_name(&netns, &name("backend")),
+        ];
+        for lane in [CHECKSUM_LANE, GSO_LANE] {
+            ours.extend([name(lane.entry), name(lane.exit)]);
+        }
+        for device in tunnels.into_iter().chain([name(INGRESS_DEVICE)]) {
+            ours.extend([port_name(&device), device]);
+        }
+
+        for (file, key) in [("link", "OriginalName="), ("network", "Name=")] {
+            let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../contrib/debian");
+            let text = fs::read_to_string(format!("{folder}/00-swarm-bin.{file}")).unwrap();
+            let patterns: Vec<_> = text
+                .lines()
+                .filter_map(|line| line.strip_prefix(key))
+                .flat_map(str::split_whitespace)
+                .collect();
+
+            for link in &ours {
+                assert!(matches_any(link.as_str(), &patterns), "{link} in .{file}");
+            }
+            for link in ["eth0", "overlay0", "ovs-system", "ovpn0", "veth0"] {
+                assert!(!matches_any(link, &patterns), "{link} in .{file}");
+            }
+        }
+    }
+
+    /// systemd's patterns are those of the shell.
+    fn matches_any(link: &str, patterns: &[&str]) -> bool {
+        let script = format!("case $0 in {}) exit 0;; esac; exit 1", patterns.join("|"));
+        let status = Command::new("sh").args(["-c", &script, link]).status();
+        status.unwrap().success()
+    }
+}
