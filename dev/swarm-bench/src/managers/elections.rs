@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use overlay_lab::Lab;
 use swarm_client::api::Client;
+use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::{DemoError, wait_until};
 use tokio::task::JoinSet;
@@ -55,7 +56,9 @@ pub(super) async fn measure(dir: &Path, count: u32) -> Result<Vec<Row>, BenchErr
         first_write(&other.socket(), number).await?;
         let time = begin.elapsed().as_secs_f64() * 1e3;
         if is_silent { &mut silent } else { &mut killed }.push(time);
-        lab.reconnect(&leader.name).map_err(DemoError::from)?;
+        if is_silent {
+            leader.reboot(&mut lab).context("reboot a host")?;
+        }
         leader.start_daemon()?;
         out::stderr_line(format_args!(
             "election {number} of {}   {} ms",

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::DemoError;
 use tokio::time::sleep;
@@ -72,10 +73,10 @@ impl Trial {
         let time = begin.elapsed().as_secs_f64() * 1e3;
 
         flood(cluster, 0).await?;
-        cluster
-            .lab
-            .reconnect(&leader.name)
-            .map_err(DemoError::from)?;
+        if self.is_silent {
+            // The old kernel would deliver what is left in the sockets, and the others would learn to wait longer.
+            leader.reboot(&mut cluster.lab).context("reboot a host")?;
+        }
         start_program(&mut leader)?;
         ask::<bool>(&leader, Order::IsLeader).await?;
         cluster.hosts.push(leader);
