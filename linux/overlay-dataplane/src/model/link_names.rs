@@ -182,7 +182,7 @@ mod tests {
             for link in &ours {
                 assert!(matches_any(link.as_str(), &patterns), "{link} in .{file}");
             }
-            for link in ["eth0", "overlay0", "ovs-system", "ovpn0", "veth0"] {
+            for link in ["eth0", "overlay0", "ovfabric", "ovs-system", "veth0"] {
                 assert!(!matches_any(link, &patterns), "{link} in .{file}");
             }
         }
